@@ -15,4 +15,4 @@ pub(crate) use dns::OUTSIDE_ADDRESS;
 pub use object_name::{NameKind, NameReading, ObjectName};
 pub use scope::{NameScope, PodDirectory};
 pub use suggest::{did_you_mean, list_choices, near_matches};
-pub(crate) use targets::{Target, Targets, captures_dns, find_targets};
+pub(crate) use targets::{Target, Targets, captures_dns, find_targets, is_public_name};

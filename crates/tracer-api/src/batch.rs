@@ -14,6 +14,7 @@ use tracer_text::read_question;
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct BatchQuestion {
     pub id: Value,
+    /// Empty for a client outside the cluster.
     pub from: String,
     pub to: String,
     pub send: Option<String>,
@@ -81,7 +82,7 @@ impl BatchQuestion {
         };
         Ok(Self {
             id: Value::Null,
-            from: required("from", from)?,
+            from: from.unwrap_or_default(),
             to: required("to", to)?,
             send,
             host,

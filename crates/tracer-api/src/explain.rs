@@ -53,6 +53,12 @@ pub struct ExplainAnswer {
     /// `candidates`, because each candidate has its own hop.
     #[serde(default)]
     pub hop: Option<Hop>,
+    /// The gateways on the way, in order. Empty if there are `candidates`, because each candidate has its own.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gateways: Vec<GatewayHop>,
+    /// What the client's proxy, a waypoint or a gateway replies and logs, if it ends a possible call itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reply: Option<ProxyReply>,
     /// The possible outcomes. Empty unless the class is `undetermined`, or the call is rejected and several reasons are
     /// possible.
     pub candidates: Vec<CandidatePath>,
@@ -151,6 +157,32 @@ pub struct Hop {
     pub sni: Option<Name>,
 }
 
+/// What a gateway does with a call.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct GatewayHop {
+    /// One pod of the gateway, as `namespace/name`.
+    pub pod: String,
+    /// The port of the pod.
+    pub port: u16,
+    /// The server or listener for the call, such as `Gateway edge/public, spec.servers[0]`.
+    pub server: Option<String>,
+    /// The object and the field that end the call, or else the route that forwards it.
+    pub decided_by: Option<String>,
+    /// The connection that leaves the gateway. Null if the gateway ends the call.
+    pub hop: Option<Hop>,
+    /// The security of that connection.
+    pub security: Code,
+}
+
+/// The reply of a proxy that ends a call.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ProxyReply {
+    /// The HTTP status. Null if the proxy closes the connection.
+    pub status: Option<u16>,
+    /// The response flag in Envoy's access log, such as `NR`.
+    pub flag: Option<Code>,
+}
+
 /// One address that a hop may connect to.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HopAddress {
@@ -170,6 +202,10 @@ pub struct CandidatePath {
     /// The outcome occurs if any of these conditions is true.
     pub when: Vec<String>,
     pub hop: Option<Hop>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gateways: Vec<GatewayHop>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reply: Option<ProxyReply>,
     /// The steps after those that all candidates have in common.
     pub steps: Vec<Step>,
 }
@@ -200,6 +236,8 @@ impl ExplainAnswer {
         let Verdict { class, reason, causes: _, kernel: _, security, basis, candidates } = verdict;
         let causes: Vec<Code> = verdict.cause_codes().map(|cause| Code::Owned(cause.to_owned())).collect();
         let candidate_paths = if candidates.is_empty() { &[] } else { &outcomes[..] };
+        let only = outcomes.first().filter(|_| candidate_paths.is_empty()).map(CandidatePath::from);
+        let (hop, gateways, reply) = only.map(|only| (only.hop, only.gateways, only.reply)).unwrap_or_default();
         Self {
             version: Code::Borrowed(VERSION),
             id: Value::Null,
@@ -215,11 +253,9 @@ impl ExplainAnswer {
             symptom: None,
             failure: None,
             failed_requests: None,
-            hop: if candidate_paths.is_empty() {
-                outcomes.first().and_then(|outcome| outcome.hop.as_ref()).map(Hop::from)
-            } else {
-                None
-            },
+            hop,
+            gateways,
+            reply: reply.filter(|_| *basis == Basis::Predicted),
             candidates: candidate_paths.iter().map(CandidatePath::from).collect(),
             steps: steps.iter().map(Step::from).collect(),
             evidence: Vec::new(),
@@ -282,6 +318,11 @@ impl ExplainAnswer {
         answer
     }
 
+    /// Returns the gateways of the answer and of all its candidates.
+    pub fn all_gateways(&self) -> impl Iterator<Item = &GatewayHop> + Clone {
+        self.gateways.iter().chain(self.candidates.iter().flat_map(|path| &path.gateways))
+    }
+
     /// Removes the patch and its commands, and the remedy that describes them.
     pub fn remove_fix(&mut self) {
         if let Some(reason) = self.reason.as_deref().and_then(Reason::from_code) {
@@ -338,6 +379,8 @@ impl ExplainAnswer {
             security: record.security.clone(),
             when: Vec::new(),
             hop: None,
+            gateways: Vec::new(),
+            reply: None,
             steps: Vec::new(),
         };
         let candidates = record.candidates.into_iter().map(to_path).collect();
@@ -358,6 +401,8 @@ impl ExplainAnswer {
             failure: None,
             failed_requests: None,
             hop: None,
+            gateways: Vec::new(),
+            reply: None,
             candidates,
             steps: Vec::new(),
             evidence: record.evidence,
@@ -409,8 +454,19 @@ impl From<&explain::Caller> for CallSource {
 
 impl From<&explain::PossibleOutcome> for CandidatePath {
     fn from(
-        explain::PossibleOutcome { reason, causes, security, when, steps, hop }: &explain::PossibleOutcome,
+        explain::PossibleOutcome { reason, causes, security, when, steps, hop, status, gateways }: &explain::PossibleOutcome,
     ) -> Self {
+        let flag = reason.response_flag(causes.first().copied()).map(Code::from);
+        let is_own =
+            status.is_some() || flag.is_some() && gateways.last().map_or(hop.is_none(), |(_, hop)| hop.is_none());
+        let to_hop = |(passage, hop): &(outcome::GatewayPassage, Option<explain::NextHop>)| GatewayHop {
+            pod: passage.pod.to_string(),
+            port: passage.port,
+            server: passage.server.as_ref().map(ToString::to_string),
+            decided_by: passage.decided_by.as_ref().map(ToString::to_string),
+            hop: hop.as_ref().map(Hop::from),
+            security: passage.security.code().into(),
+        };
         Self {
             class: reason.class().code().into(),
             reason: reason.code().into(),
@@ -418,6 +474,8 @@ impl From<&explain::PossibleOutcome> for CandidatePath {
             security: security.code().into(),
             when: when.clone(),
             hop: hop.as_ref().map(Hop::from),
+            gateways: gateways.iter().map(to_hop).collect(),
+            reply: is_own.then_some(ProxyReply { status: *status, flag }),
             steps: steps.iter().map(Step::from).collect(),
         }
     }

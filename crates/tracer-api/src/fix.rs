@@ -3,6 +3,7 @@
 //! New objects are created in full. Existing ones are patched, so that they keep all fields that the fix does not
 //! change.
 
+mod gateway;
 mod limits;
 mod network_policy;
 mod patch;
@@ -362,6 +363,10 @@ fn describe_manager(fact: &Fact) -> Option<String> {
         Fact::PeerAuthentication(policy) => &policy.manager,
         Fact::DestinationRule(rule) => &rule.manager,
         Fact::Sidecar(sidecar) => &sidecar.manager,
+        Fact::VirtualService(service) => &service.manager,
+        Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TCPRoute(route) | Fact::TLSRoute(route) => {
+            &route.manager
+        }
         Fact::Pod(pod) if pod.workload.kind != "Pod" => {
             let owner = format!("{} {}", pod.workload.kind, pod.workload.name);
             return Some(format!(
@@ -425,6 +430,11 @@ fn api_kind(fact: &Fact) -> Option<(&'static str, &'static str)> {
         Kind::PeerAuthentication => ("security.istio.io/v1", "PeerAuthentication"),
         Kind::DestinationRule => ("networking.istio.io/v1", "DestinationRule"),
         Kind::Sidecar => ("networking.istio.io/v1", "Sidecar"),
+        Kind::VirtualService => ("networking.istio.io/v1", "VirtualService"),
+        kind @ (Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute) => {
+            ("gateway.networking.k8s.io/v1", kind.name())
+        }
+        Kind::ReferenceGrant => ("gateway.networking.k8s.io/v1beta1", "ReferenceGrant"),
         Kind::ServiceEntry => ("networking.istio.io/v1", "ServiceEntry"),
         _ => return None,
     })

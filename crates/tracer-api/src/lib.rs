@@ -22,7 +22,10 @@ pub use analyze::{AnalyzeAnswer, Finding, FindingCall, ManifestChange, ManifestP
 pub use batch::{BatchError, BatchQuestion, InvalidQuestion};
 pub use coverage::{AllClear, Conclusion, Coverage, Gap, GuardStatus, Limitation};
 pub use encode::{Origin, PublicCode};
-pub use explain::{CallDestination, CallSource, CandidatePath, ExplainAnswer, Hop, HopAddress, LikelyCase, Step};
+pub use explain::{
+    CallDestination, CallSource, CandidatePath, ExplainAnswer, GatewayHop, Hop, HopAddress, LikelyCase, ProxyReply,
+    Step,
+};
 pub use fix::{
     Advice, CallFix, CallLookup, Calls, ClusterFlags, FailedCall, Fix, FixLimits, FixReport, FixStep, Fixes, ObjectRef,
     PatchedVerdict, Plan,

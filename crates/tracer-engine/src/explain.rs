@@ -83,6 +83,8 @@ fn list_recorded_outcomes(verdict: &Verdict, simulated: &[PossibleOutcome]) -> V
                 when: when.into_iter().map(str::to_owned).collect(),
                 steps: Vec::new(),
                 hop: shared_hop.filter(|_| when.is_some()).cloned(),
+                status: None,
+                gateways: Vec::new(),
             });
         }
     }

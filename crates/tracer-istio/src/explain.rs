@@ -18,10 +18,11 @@ use crate::party::Party;
 use crate::party::{called_party, chosen_service};
 use crate::predict::{predict_from, predicted_end};
 use crate::verdict::naming::{PossibleEnd, name_verdict};
-use crate::verdict::{Basis, CandidateReason, Causes, Class, Reason, Security, Verdict};
+use crate::verdict::{Basis, CandidateReason, Cause, Causes, Class, Reason, Security, Verdict};
 use crate::walk;
 use crate::walk::outcome::{
-    Call, CallSource, Caveat, ClientBytes, Component, EnvoyCluster, Hop, HopBytes, HopTarget, MaybeKnown, Outcome, Step,
+    Call, CallSource, Caveat, ClientBytes, Component, EnvoyCluster, GatewayPassage, Hop, HopBytes, HopTarget,
+    MaybeKnown, Outcome, Step,
 };
 use std::net::IpAddr;
 
@@ -63,6 +64,10 @@ pub struct PossibleOutcome {
     pub steps: Vec<Step>,
     /// The connection that leaves the source. `None` if there is none.
     pub hop: Option<NextHop>,
+    /// The HTTP status, if the client's proxy, a waypoint or a gateway answers the request itself.
+    pub status: Option<u16>,
+    /// The gateways on the way, each with the connection that leaves it.
+    pub gateways: Vec<(GatewayPassage, Option<NextHop>)>,
 }
 
 /// The connection that leaves the source, and the pods to which it may lead.
@@ -198,6 +203,7 @@ pub fn merge_outcomes(
     let first = all().next().map_or(&[][..], |outcome| &outcome.steps);
     let shared = if verdict.candidates.is_empty() { first.len() } else { count_shared_steps(all()) };
     let mut merged: Vec<PossibleOutcome> = Vec::new();
+    let next_hop = |passage: &GatewayPassage| passage.hop.as_ref().map(|hop| NextHop::new(index, hop, as_of));
     for (call, outcome, is_only) in
         calls.iter().flat_map(|(call, outcomes)| outcomes.iter().map(|outcome| (*call, outcome, outcomes.len() == 1)))
     {
@@ -215,6 +221,11 @@ pub fn merge_outcomes(
                 if known.security != outcome.security {
                     known.security = Security::Unknown;
                 }
+                known.status = known.status.filter(|_| known.status == outcome.path.proxy_answers);
+                // The routes of a gateway may split the calls among several backends.
+                for ((_, hop), other) in known.gateways.iter_mut().zip(&outcome.gateways) {
+                    hop.iter_mut().zip(next_hop(other)).for_each(|(hop, other)| hop.merge(other));
+                }
             }
             None => merged.push(PossibleOutcome {
                 reason: outcome.reason,
@@ -223,6 +234,8 @@ pub fn merge_outcomes(
                 when: when.into_iter().collect(),
                 steps: outcome.steps.get(shared..).unwrap_or_default().to_vec(),
                 hop: outcome.path.hop.as_ref().map(|hop| NextHop::new(index, hop, as_of)),
+                status: outcome.path.proxy_answers,
+                gateways: outcome.gateways.iter().map(|own| (own.clone(), next_hop(own))).collect(),
             }),
         }
     }
@@ -255,6 +268,15 @@ impl std::fmt::Display for ExplainError {
 }
 
 impl NextHop {
+    fn merge(&mut self, other: Self) {
+        if self.cluster != other.cluster {
+            (self.cluster, self.sni) = (None, None);
+        }
+        self.to.extend(other.to);
+        self.to.sort_unstable();
+        self.to.dedup();
+    }
+
     fn new(index: &Index, hop: &Hop, as_of: Ktime) -> Self {
         let addresses: &[Endpoint] = match &hop.to {
             HopTarget::OriginalDst(address) => std::slice::from_ref(address),
@@ -280,7 +302,11 @@ fn describe_condition(index: &Index, call: &Call, outcome: &Outcome, as_of: Ktim
     if has_unknown_bytes(&call.sends) {
         return describe_first_bytes(&outcome.sends);
     }
-    match outcome.path.hop.as_ref().filter(|_| !outcome.path.ends_at_waypoint()) {
+    if outcome.causes.first() == Some(&Cause::ClientCertificateMissing) {
+        return "the client has no certificate that the gateway accepts".to_owned();
+    }
+    let last = outcome.gateways.last().map_or(outcome.path.hop.as_ref(), |passage| passage.hop.as_ref());
+    match last.filter(|_| !outcome.path.ends_at_waypoint()) {
         Some(Hop { to: HopTarget::OneOf(endpoints), .. }) => {
             let names: Vec<String> =
                 endpoints.iter().map(|address| describe_endpoint(index, *address, as_of)).collect();

@@ -2,7 +2,7 @@
 //!
 //! 1. The module `proposals` uses the reason and cause of a call to choose proposals: sets of changes that may repair
 //!    the call. The modules `headless`, `routes` and `mutual_tls` build the objects of each proposal, with the labels
-//!    that `selectors` chooses. The module `obstacles` rules out ports that no fix may open.
+//!    that `selectors` chooses, and `gateway` those for a gateway. The module `obstacles` rules out ports that no fix may open.
 //! 2. `FixPlan` temporarily applies each proposal to the facts, and simulates the call again. It accepts a proposal
 //!    that repairs the call and breaks none of the `typical_calls`. It prefers one without `side_effects`, and otherwise
 //!    names them.
@@ -13,6 +13,7 @@
 
 mod advice;
 mod context;
+mod gateway;
 mod guards;
 mod headless;
 mod idle_timeout;
@@ -37,7 +38,7 @@ use crate::mesh::index::{Index, Trial};
 use crate::net::{Endpoint, Ktime, Name};
 use crate::predict::predict_from;
 use crate::verdict::{Cause, Class, FixGoal, Reason, Security, Verdict, reason_text};
-use crate::walk::outcome::{Call, Circumstances, Outcomes};
+use crate::walk::outcome::{Call, Circumstances, Outcome, Outcomes};
 use crate::walk::walk;
 use advice::{CaseTexts, describe_case};
 use context::FixContext;
@@ -126,6 +127,8 @@ pub enum Weakening {
     AllowsOutbound { namespace: Name, to: Endpoint },
     /// A new NetworkPolicy admits connections that the others deny.
     AdmitsConnection { direction: PolicyDirection, from: String, to: String, port: u16 },
+    /// A gateway serves this host and path.
+    Publishes(String),
     /// An effect that the change does not need in order to repair its call.
     SideEffect(SideEffect),
 }
@@ -193,8 +196,14 @@ fn reproduce(index: &Index, rejected: &RejectedCall<'_>) -> Option<Outcomes> {
         return None;
     }
     let outcomes = walk(index, rejected.call, rejected.as_of);
-    let is_reproduced = outcomes.first().is_some_and(|outcome| outcome.reason == rejected.reason);
+    let is_reproduced =
+        choose_outcome(&outcomes, rejected.reason).is_some_and(|outcome| outcome.reason == rejected.reason);
     (is_reproduced || network_policy::is_reproduced(index, rejected, &outcomes)).then_some(outcomes)
+}
+
+/// Returns the outcome that stands for a call with this reason. A gateway may have routes with other outcomes too.
+fn choose_outcome(outcomes: &[Outcome], reason: Reason) -> Option<&Outcome> {
+    outcomes.iter().find(|outcome| !outcome.gateways.is_empty() && outcome.reason == reason).or(outcomes.first())
 }
 
 /// Returns a new or changed PeerAuthentication with which the port that rejects this call accepts plaintext. Returns
@@ -306,6 +315,7 @@ impl fmt::Display for Weakening {
             Self::AdmitsConnection { direction, from, to, port } => {
                 f.write_str(&network_policy::describe_weakening(*direction, from, to, *port))
             }
+            Self::Publishes(url) => write!(f, "the gateway will serve {url} to its clients"),
             Self::SideEffect(effect) => effect.fmt(f),
         }
     }

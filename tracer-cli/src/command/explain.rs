@@ -6,6 +6,7 @@
 
 mod answer_text;
 mod named_calls;
+mod outside_calls;
 mod question;
 mod spread;
 mod tokens;
@@ -29,10 +30,12 @@ use tracer_api::{
     Record,
 };
 use tracer_istio::assumed::hide_placeholders;
-use tracer_istio::explain::{explain, find_likely_bytes};
+use tracer_istio::explain::{Explanation, explain, find_likely_bytes};
 use tracer_istio::fix::{RejectedCall, find_fix};
 use tracer_istio::gap::GapKind;
+use tracer_istio::mesh::gateway::calls::OUTSIDE_CLIENT;
 use tracer_istio::net::Name;
+use tracer_istio::verdict::naming::undetermined;
 use tracer_istio::verdict::{Class, Verdict};
 use tracer_istio::walk::outcome::Caveat;
 use tracer_istio::walk::walk;
@@ -190,6 +193,20 @@ fn write_answer(answer: &ExplainAnswer, format: AnswerFormat, out: &mut (impl Wr
 }
 
 impl SpreadAnswer {
+    /// Returns the answer for a name that no simulated gateway serves. Its gaps say what is known about the name.
+    fn without_gateway(explanation: &Explanation, coverage: Coverage) -> Self {
+        let verdict = undetermined(std::iter::empty());
+        let explanation =
+            Explanation { verdict, ended_at: None, steps: Vec::new(), outcomes: Vec::new(), ..explanation.clone() };
+        let mut answer = ExplainAnswer::new(&explanation);
+        answer.conclude(&coverage);
+        answer.from.ip.take_if(|ip| *ip == OUTSIDE_CLIENT);
+        "No gateway that mesh-tracer simulates serves this host, so the call's way is unknown."
+            .clone_into(&mut answer.explanation);
+        answer.remedy = answer.gaps.first().map(|gap| format!("Close the gap: {}.", gap.remedy)).unwrap_or_default();
+        Self { answer, coverage, others: None }
+    }
+
     /// Returns the status of the guard. If an open outcome fails it, the answer gets a gap.
     fn judge(&mut self, guard: &ClassGuard) -> GuardStatus {
         let Self { answer, coverage, others } = self;
@@ -239,7 +256,8 @@ impl Explainer {
 
     fn answer_all(&mut self, question: &CallQuestion) -> Result<SpreadAnswer, String> {
         let ClusterSnapshot { index, left_out, input_gaps, missing_pod_hint, assumed } = &mut self.facts;
-        let NamedCalls { mut calls, mut notes, dials_name } = question.to_calls(index, &self.scope)?;
+        let NamedCalls { mut calls, mut notes, dials_name, gaps, is_unserved } =
+            question.to_calls(index, &self.scope)?;
         if let Some((declared, note)) = question.with_declared_protocol(index, &calls[0]) {
             calls = declared.to_calls(index, &self.scope)?.calls;
             notes.push(note);
@@ -248,6 +266,10 @@ impl Explainer {
         let worst = spread.as_ref().map_or_else(|| vec![&calls[0]], |spread| spread.worst_calls().to_vec());
         let explanation = explain(index, worst[0], NOW).map_err(|unknown| format!("{unknown}; {missing_pod_hint}"))?;
         let mut coverage = Coverage::new(None);
+        coverage.extend(gaps);
+        if is_unserved {
+            return Ok(SpreadAnswer::without_gateway(&explanation, coverage));
+        }
         let difference = spread.as_ref().map(|spread| spread.describe(index));
         difference.iter().chain(&notes).for_each(|note| coverage.add_note(GapKind::Facts, note));
         explanation.caveats.iter().for_each(|caveat| coverage.add_caveat(caveat));
@@ -275,11 +297,20 @@ impl Explainer {
         add_assumptions(assumed, &mut answer, &mut coverage);
         coverage.extend(left_out.iter().map(|object| Gap::new(GapKind::Facts, format!("not considered: {object}"))));
         let namespaces = [&answer.from.namespace, &answer.to.server.namespace].into_iter().flatten().map(Name::as_str);
+        let passages = explanation.outcomes.iter().flat_map(|outcome| &outcome.gateways);
+        let namespaces = namespaces.chain(passages.flat_map(|(passage, hop)| {
+            let objects =
+                passage.server.iter().chain(passage.route.iter().map(|route| &route.object)).map(|own| &own.key);
+            let backends = hop.iter().flat_map(|hop| &hop.to).filter_map(|(_, pod)| pod.as_ref());
+            objects.chain(backends).chain([&passage.pod]).map(|key| key.namespace.as_str())
+        }));
         let service = answer.to.server.service.as_deref().and_then(|service| Some(service.split_once('/')?.0));
         coverage.extend(input_gaps.bearing_on(index, &namespaces.chain(service).collect::<Vec<_>>()));
         answer.conclude(&coverage);
         answer.commands = answer.plan.commands(&self.cluster);
-        answer.ignored = question.ignored_fields();
+        let has_gateway = answer.all_gateways().next().is_some();
+        answer.ignored = question.ignored_fields(has_gateway);
+        answer.from.ip.take_if(|ip| *ip == OUTSIDE_CLIENT);
         let others = spread.map(|spread| spread.other_verdicts()).filter(|others| !others.is_empty()).zip(difference);
         let is_open = !answer.candidates.is_empty() || answer.cause.is_some();
         if let Some(likely) = find_likely_bytes(index, worst[0], NOW).filter(|_| is_open) {

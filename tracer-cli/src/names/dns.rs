@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use tracer_istio::mesh::facts::{ObjectKey, Pod};
+use tracer_istio::mesh::gateway::calls::list_hosts;
 use tracer_istio::mesh::index::Index;
 use tracer_istio::mesh::registry::{RegistryService, ServiceRegistry};
 use tracer_istio::net::Ktime;
@@ -39,18 +40,35 @@ impl<'a> ClusterDns<'a, '_> {
     /// Returns `None` if the name is unknown, and an error if it is known but has no address.
     pub(super) fn resolve(&self, name: &str) -> Result<Option<DnsAnswer<'a>>, String> {
         let name = name.to_ascii_lowercase();
-        let suffix = self.index.domain().suffix();
         if let Some(absolute) = name.strip_suffix('.') {
             return self.resolve_absolute(absolute, 0);
         }
+        let outside = || self.resolve_service_entry(&name).or_else(|| self.is_outside(&name).then(|| outside(None)));
+        Ok(self.resolve_by_search(&name)?.or_else(outside))
+    }
+
+    pub(super) fn is_public(&self, name: &str) -> bool {
+        let is_served = || list_hosts(self.index).contains(name);
+        let is_foreign = name.rsplit_once('.').is_some_and(|(_, last)| !self.scope.has_namespace(self.index, last));
+        matches!(self.resolve_by_search(name), Ok(None)) && (is_foreign && !has_cluster_label(name) || is_served())
+    }
+
+    /// Resolves a name along the search path of a pod, and as the name of a Service's load balancer.
+    fn resolve_by_search(&self, name: &str) -> Result<Option<DnsAnswer<'a>>, String> {
+        let suffix = self.index.domain().suffix();
         let own = self.namespace.map(|namespace| format!("{name}.{namespace}{suffix}"));
         let domain = suffix.trim_start_matches(".svc");
-        for host in own.into_iter().chain([format!("{name}{suffix}"), format!("{name}{domain}"), name.clone()]) {
+        for host in own.into_iter().chain([format!("{name}{suffix}"), format!("{name}{domain}"), name.to_owned()]) {
             if let Some(answer) = self.resolve_in_cluster(&host, 0)? {
                 return Ok(Some(answer));
             }
         }
-        Ok(self.resolve_service_entry(&name).or_else(|| self.is_outside(&name).then(|| outside(None))))
+        let Some(service) = self.index.find_service_by_balancer_name(name) else { return Ok(None) };
+        let note = Some(format!(
+            "is the load balancer of {}, which is assumed to forward TCP unchanged",
+            service.display_name()
+        ));
+        Ok(Some(DnsAnswer { note, ..self.resolve_service(service, 0)? }))
     }
 
     /// Returns the error for a name that [`resolve`](Self::resolve) does not know.

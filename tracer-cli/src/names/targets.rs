@@ -97,6 +97,18 @@ pub(crate) fn find_targets<'a>(
     }
 }
 
+/// Returns whether a name belongs to the world outside: the cluster's DNS lacks it, and it is no mistyped name of a
+/// Service.
+pub(crate) fn is_public_name(
+    index: &Index,
+    scope: &NameScope,
+    namespace: Option<&str>,
+    name: &str,
+    as_of: Ktime,
+) -> bool {
+    ClusterDns { index, scope, namespace, as_of }.is_public(name)
+}
+
 fn dial_name<'a>(name: &str, answer: DnsAnswer<'a>, port: Option<&DestinationPort>) -> Result<Targets<'a>, String> {
     let DnsAnswer { targets, service, note } = answer;
     let port = match port {

@@ -98,7 +98,7 @@ fn require_protocol(args: &ExplainArgs) -> Result<(), CommandError> {
     let has_details =
         [host, path, method, sni].iter().any(|value| value.is_some()) || !header.is_empty() || !alpn.is_empty();
     let has_no_scheme = to.as_ref().and_then(|to| to.parse::<Destination>().ok()).is_some_and(|to| to.send().is_none());
-    if has_details && send.is_none() && has_no_scheme {
+    if has_details && send.is_none() && has_no_scheme && args.from.is_some() {
         return Err(CommandError::input(anyhow!(
             "--host, --path, --method, --header, --sni and --alpn need a protocol; add --send <WHAT>, or use a URL with --to"
         )));

@@ -4,6 +4,7 @@
 
 #![allow(clippy::unnested_or_patterns, reason = "the macro `plugin_policy!` is an or-pattern")]
 
+use super::gateway;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 use tracer_istio::mesh::facts::{
@@ -35,6 +36,13 @@ pub(super) fn diff_objects(before: &Fact, after: &Fact) -> Option<ObjectPatch> {
         }
         (Fact::DestinationRule(before), Fact::DestinationRule(after)) => Some(diff_destination_rules(before, after)),
         (Fact::Sidecar(before), Fact::Sidecar(after)) => Some(diff_sidecars(before, after)),
+        (Fact::VirtualService(before), Fact::VirtualService(after)) => {
+            Some(gateway::diff_virtual_services(before, after))
+        }
+        (Fact::HTTPRoute(before), Fact::HTTPRoute(after))
+        | (Fact::GRPCRoute(before), Fact::GRPCRoute(after))
+        | (Fact::TCPRoute(before), Fact::TCPRoute(after))
+        | (Fact::TLSRoute(before), Fact::TLSRoute(after)) => Some(gateway::diff_routes(before, after)),
         (Fact::Pod(before), Fact::Pod(after)) => Some(diff_pods(before, after)),
         _ => None,
     }
@@ -42,6 +50,12 @@ pub(super) fn diff_objects(before: &Fact, after: &Fact) -> Option<ObjectPatch> {
 
 fn merge_patch(fields: Value) -> ObjectPatch {
     ObjectPatch { merge: fields.clone(), fields, operations: Vec::new() }
+}
+
+/// Returns the patch for a new `spec.exportTo`, which is empty if that stays.
+pub(super) fn export_patch(before: Option<&ExportTo>, after: Option<&ExportTo>) -> ObjectPatch {
+    let changed = after.filter(|_| before != after);
+    changed.map(|to| merge_patch(json!({"spec": {"exportTo": export_targets(to)}}))).unwrap_or_default()
 }
 
 /// Compares two Services. A strategic merge patch identifies a port by its number, which is ambiguous if a TCP and a
@@ -109,10 +123,12 @@ fn diff_peer_authentications(before: &PeerAuthentication, after: &PeerAuthentica
 
 fn diff_destination_rules(before: &DestinationRule, after: &DestinationRule) -> ObjectPatch {
     let policy = |rule: &DestinationRule| rule.traffic_policy.clone().unwrap_or_default();
+    let mut patch = export_patch(before.export_to.as_ref(), after.export_to.as_ref());
     let (before, after) = (policy(before), policy(after));
-    let mut patch = ObjectPatch::default();
     if let (Some(tls), true) = (&after.tls, after.tls != before.tls) {
-        patch = merge_patch(json!({"spec": {"trafficPolicy": {"tls": changed_tls_fields(before.tls.as_ref(), tls)}}}));
+        for fields in [&mut patch.fields, &mut patch.merge] {
+            fields["spec"]["trafficPolicy"]["tls"] = changed_tls_fields(before.tls.as_ref(), tls);
+        }
     }
     if let Some(timeout) = http_idle_timeout(&after).filter(|timeout| Some(*timeout) != http_idle_timeout(&before)) {
         for fields in [&mut patch.fields, &mut patch.merge] {
@@ -190,12 +206,12 @@ fn diff_pods(before: &Pod, after: &Pod) -> ObjectPatch {
     merge_patch(json!({"metadata": {"labels": labels}}))
 }
 
-fn test_operation(path: &str, value: &Value) -> Value {
+pub(super) fn test_operation(path: &str, value: &Value) -> Value {
     json!({"op": "test", "path": path, "value": value})
 }
 
 /// Returns the operation that sets a field. If `value` is null, the operation removes the field.
-fn set_operation(path: &str, value: &Value) -> Value {
+pub(super) fn set_operation(path: &str, value: &Value) -> Value {
     if value.is_null() {
         json!({"op": "remove", "path": path})
     } else {
@@ -212,6 +228,7 @@ pub(super) fn new_object(fact: &Fact) -> Option<Value> {
         Fact::DestinationRule(rule) => new_destination_rule(rule),
         Fact::ServiceEntry(entry) => new_service_entry(entry),
         Fact::NetworkPolicy(policy) => super::network_policy::new_network_policy(policy),
+        Fact::ReferenceGrant(grant) => gateway::new_reference_grant(grant),
         Fact::Namespace(_)
         | Fact::Node(_)
         | Fact::Pod(_)
@@ -233,7 +250,11 @@ pub(super) fn new_object(fact: &Fact) -> Option<Value> {
         | Fact::BackendTLSPolicy(_)
         | Fact::ProxyConfig(_)
         | tracer_istio::plugin_policy!(Fact(_))
-        | tracer_istio::gateway_kind!(Fact(_))
+        | Fact::IstioGateway(_)
+        | Fact::Gateway(_)
+        | Fact::GatewayClass(_)
+        | Fact::Ingress(_)
+        | Fact::Secret(_)
         | Fact::RevisionTag(_) => return None,
     })
 }

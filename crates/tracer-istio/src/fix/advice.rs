@@ -4,21 +4,23 @@
 mod backends;
 mod changes;
 mod denials;
+mod gateways;
 mod plaintext;
 mod policies;
 mod routes;
 
 use super::context::{FixContext, find_source};
+use super::gateway::find_last_leg;
 use super::obstacles::{Obstacle, needs_http};
 use super::phrases::name_some;
 use super::side_effects::{name_opaque_losses, name_plaintext_losses};
-use super::{Advice, ObjectChange, RejectedCall, Repair, Weakening};
+use super::{Advice, ObjectChange, RejectedCall, Repair, Weakening, choose_outcome};
 use crate::explain::traps::find_server_first_stall;
-use crate::mesh::facts::{Enrolment, InterceptionMode, Pod};
+use crate::mesh::facts::{Enrolment, InterceptionMode, Kind, Pod};
 use crate::mesh::index::Index;
 use crate::mesh::port_hints::{PodPort, find_own_services};
 use crate::verdict::{Cause, Class, Reason, reason_text};
-use crate::walk::outcome::Outcome;
+use crate::walk::outcome::{Call, Outcome};
 use crate::walk::walk;
 
 /// The texts that follow from the facts before the fix. `None` keeps the general text.
@@ -58,6 +60,10 @@ pub(super) fn describe_case(
         return find_source(index, call, as_of)
             .and_then(|pod| describe_init_container(pod, reason))
             .unwrap_or_default();
+    }
+    if let Some((call, outcome)) = find_gateway_leg(index, rejected, outcomes) {
+        let context = FixContext::new(index, &call, &outcome, as_of);
+        return gateways::describe_at_gateway(&context, cause, knows_request).unwrap_or_default();
     }
     // The route that leads nowhere may be one of several that the call can take.
     if is_dead_end(reason, cause) {
@@ -157,6 +163,19 @@ pub(super) fn describe_case(
         texts.remedy.get_or_insert_with(|| reason_text(reason, cause).remedy.to_owned());
     }
     texts
+}
+
+/// Returns the call and the outcome of the last gateway, if the call passes one and ends with its reason.
+fn find_gateway_leg(
+    index: &Index,
+    rejected: &RejectedCall<'_>,
+    outcomes: Option<&[Outcome]>,
+) -> Option<(Call, Outcome)> {
+    let RejectedCall { call, reason, as_of, .. } = *rejected;
+    let has_gateways = index.count_objects(Kind::IstioGateway) + index.count_objects(Kind::Gateway) > 0;
+    let simulated = (has_gateways && outcomes.is_none()).then(|| walk(index, call, as_of));
+    let outcome = choose_outcome(outcomes.or(simulated.as_deref())?, reason)?;
+    find_last_leg(index, call, outcome).filter(|_| outcome.reason == reason)
 }
 
 impl CaseTexts {

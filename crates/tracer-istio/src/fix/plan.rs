@@ -1,12 +1,13 @@
 //! The search for changes that repair several calls together, and break no other call.
 
 use super::context::FixContext;
+use super::gateway::find_last_leg;
 use super::network_policy;
 use super::proposals::propose;
 use super::restart::KeptConnection;
 use super::side_effects::{SideEffect, find_side_effects};
 use super::typical_calls::{find_changed_ports, find_typical_calls};
-use super::{ObjectChange, Proposal, ProposedObject, RejectedCall, Repair, Weakening};
+use super::{ObjectChange, Proposal, ProposedObject, RejectedCall, Repair, Weakening, choose_outcome};
 use crate::mesh::endpoint_controller::change_slices;
 use crate::mesh::facts::Fact;
 use crate::mesh::index::{Index, Trial};
@@ -106,11 +107,14 @@ impl<'i> FixPlan<'i> {
             return;
         }
         let (outcomes, verdict) = network_policy::look_past_denials(&self.trial, rejected, outcomes, verdict);
-        let Some(outcome) = outcomes.first() else { return };
+        let Some(outcome) = choose_outcome(&outcomes, verdict.reason.unwrap_or(reason)) else { return };
+        let leg = find_last_leg(&self.trial, call, outcome);
+        let (last_call, outcome) = leg.as_ref().map_or((call, outcome), |(call, outcome)| (call, outcome));
         // Prefer the observed cause, which may be more specific than the predicted one. But if the accepted objects
         // have changed the call's reason, the observed cause no longer applies.
         let cause = if verdict.reason == Some(reason) { cause } else { verdict.cause() };
-        let context = FixContext { evidence: rejected.evidence, ..FixContext::new(&self.trial, call, outcome, as_of) };
+        let context =
+            FixContext { evidence: rejected.evidence, ..FixContext::new(&self.trial, last_call, outcome, as_of) };
         let mut proposals = propose(&context, cause);
         // Drop proposals that change an object with values that mesh-tracer cannot read. The new version of the object
         // would lack these values.
@@ -128,7 +132,8 @@ impl<'i> FixPlan<'i> {
             }
             let enough = best.as_ref().map_or(usize::MAX, |((_, weight), _)| *weight);
             let proposal = network_policy::complete(&mut self.trial, proposal, call, as_of);
-            let Some(working) = proposal.and_then(|own| self.try_proposal(own, rejected, outcome, enough)) else {
+            let Some(working) = proposal.and_then(|own| self.try_proposal(own, rejected, (last_call, outcome), enough))
+            else {
                 continue;
             };
             let cost = (weakens, working.effects.iter().map(SideEffect::weight).sum());
@@ -187,15 +192,16 @@ impl<'i> FixPlan<'i> {
 
     /// Returns `None` unless the proposal repairs the rejected call and meets all requirements. Leaves the facts
     /// unchanged. `enough` is the weight of side effects with which the proposal is no better than an earlier one.
+    /// `last_call` is the rejected call, or that of its last gateway.
     fn try_proposal(
         &mut self,
         proposal: Proposal,
         rejected: &RejectedCall<'_>,
-        outcome: &Outcome,
+        (last_call, outcome): (&Call, &Outcome),
         enough: usize,
     ) -> Option<WorkingProposal> {
         let RejectedCall { call, as_of, .. } = *rejected;
-        let context = FixContext::new(&self.trial, call, outcome, as_of);
+        let context = FixContext::new(&self.trial, last_call, outcome, as_of);
         let objects: Vec<AcceptedObject> =
             proposal.into_iter().map(|object| AcceptedObject::new(&self.trial, object)).collect();
         // Typical calls are examples of other calls that the proposal could break.
@@ -230,7 +236,7 @@ impl<'i> FixPlan<'i> {
         requirements.retain(|(call, _)| !siblings.contains(&call.to.port));
         requirements.push((call.clone(), own_requirement));
         let intended: Vec<&Weakening> = objects.iter().flat_map(|object| &object.weakens).collect();
-        let effects = find_side_effects(&mut self.trial, (call, outcome, as_of), &facts, &intended, enough);
+        let effects = find_side_effects(&mut self.trial, (last_call, outcome, as_of), &facts, &intended, enough);
         Some(WorkingProposal { objects, verdict, requirements, effects })
     }
 

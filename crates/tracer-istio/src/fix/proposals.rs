@@ -2,12 +2,14 @@
 //! or cause, add an arm to `propose_for_reason`.
 
 use super::context::FixContext;
+use super::gateway::propose_at_gateway;
 use super::headless::declare_in_headless_service;
 use super::mutual_tls::{add_tls_mode_label, disable_tls_mode_label, set_client_tls_mode, set_port_mtls_mode};
 use super::routes::{change_called_port, change_inbound_port, declare_in_service_entry, make_service_visible};
 use super::{Proposal, ProposedObject};
 use crate::mesh::facts::{ClientTlsMode, Fact, Manager, MtlsMode};
 use crate::verdict::{Cause, Reason, Security};
+use crate::walk::outcome::Component;
 
 /// Returns the proposals for a call, the best first. Those that weaken security come last, and before them those that
 /// change a Service which an operator would change back at once.
@@ -24,6 +26,7 @@ fn propose_for_reason(context: &FixContext<'_>, cause: Option<Cause>) -> Vec<Pro
     use Cause as C;
     use Reason as R;
     match (context.outcome.reason, cause) {
+        _ if context.outcome.ended_at() == Component::Gateway => propose_at_gateway(context),
         (_, Some(C::MixedHeadlessEndpoints | C::EndpointWithoutLabel)) => add_tls_mode_label(context),
         (_, Some(C::LabelWithoutSidecar)) => disable_tls_mode_label(context),
         (_, Some(C::ServiceNotVisible)) => make_service_visible(context),
@@ -34,6 +37,8 @@ fn propose_for_reason(context: &FixContext<'_>, cause: Option<Cause>) -> Vec<Pro
         (R::MtlsNotTerminated, Some(C::InboundPortExcluded | C::DestinationRule)) => {
             set_client_tls_mode(context, ClientTlsMode::Disable)
         }
+        // The remaining changes are about the listeners of sidecars, or lower the protection of a public backend.
+        _ if !context.outcome.gateways.is_empty() => Vec::new(),
         (R::TlsWithoutMeshCertificate, Some(C::AppTls)) => declare_in_headless_service(context)
             .into_iter()
             .chain(change_called_port(context))

@@ -294,6 +294,7 @@ fn virtual_service_for(hosts: Vec<Name>) -> VirtualService {
         http: Vec::new(),
         tls: Vec::new(),
         tcp: Vec::new(),
+        manager: None,
     }
 }
 

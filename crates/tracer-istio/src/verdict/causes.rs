@@ -155,7 +155,7 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "Repair the errors that came first; to keep some endpoints in use, lower `outlierDetection.maxEjectionPercent` in the DestinationRule.",
     NoHealthyUpstream / BackendMissing:
         "A route leads to a Service, port or subset that does not exist, so a proxy on the way rejected the call."
-        "Correct the destination of that route, or create the Service, port or subset.",
+        "Correct the destination of that route, or create the Service, port or subset." Delivered,
     NoHealthyUpstream / WaypointNotReady:
         "The destination has a waypoint, but the waypoint has no ready pod, so the client's ztunnel closed the connection."
         "Check the pods of the waypoint that the label `istio.io/use-waypoint` names, and why they are not ready.",
@@ -305,7 +305,7 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "Inject a sidecar into the client before you set the destination to STRICT.",
     GatewayNotListening | GatewayHandshakeFailed | GatewayUnknownHost / GatewaySelectsNoPod:
         "No Gateway for this call selects the gateway's pod, so the pod has no server for it."
-        "Make the `selector` of the Gateway match the labels of the gateway's pods." Delivered,
+        "Make the `selector` of the Gateway match the labels of the gateway's pods.",
     GatewayNotListening / PortWithoutServer:
         "No server of the gateway leads to this port of its pod, so the pod refused the connection."
         "Add a server with the port of the gateway's Service, or call a port that has one.",
@@ -335,10 +335,10 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "Add a route for this host that names the Gateway.",
     GatewayNotListening | GatewayHandshakeFailed | GatewayUnknownHost / RouteNotBound:
         "A route has this host, but it is not bound to this server of the gateway."
-        "Name the Gateway with its namespace in the route's `gateways` or `parentRefs`, and check the ports and listeners to which the route is limited." Delivered,
+        "If the host should be public, name the Gateway with its namespace in the route's `gateways` or `parentRefs`, and check the ports and listeners to which the route is limited." Delivered,
     GatewayNotListening | GatewayHandshakeFailed | GatewayUnknownHost / RouteNotAllowed:
         "A route for this host names the Gateway, but the server does not take routes of its namespace or kind."
-        "If the namespace may serve this host, admit it in the server's `hosts` or the listener's `allowedRoutes`." Delivered,
+        "If the namespace may serve this host, admit it in the server's `hosts` or the listener's `allowedRoutes`.",
     GatewayNotListening | GatewayHandshakeFailed | GatewayUnknownHost / RouteNotExported:
         "A route for this host names the Gateway, but is hidden from the namespace of the gateway's pod."
         "Add that namespace to the route's `exportTo`." Delivered,

@@ -301,12 +301,12 @@ reasons! {
         "The gateway has no listener on this port, so its pod refused the connection."
         "Give a Gateway that selects the pod a valid server for this port."
         log "No line in any access log. The client sees `connection refused`.",
-        confirm [GATEWAY_LISTENERS, GATEWAYS], fix Delivered;
+        confirm [GATEWAY_LISTENERS, GATEWAYS];
     GatewayHandshakeFailed = "gateway-handshake-failed": Rejected, Configuration, Predicted, alerts [Rejected], traits []
         "The gateway closed the connection during the TLS handshake."
         "Check the server name against the hosts of the Gateway's servers, and whether the gateway has their certificates."
         log "Gateway: `0 NR filter_chain_not_found` for a server name that it lacks. A missing certificate leaves no line.",
-        confirm [GATEWAY_LISTENERS, "istioctl proxy-config secret SERVER   # a missing certificate is WARMING"], fix Delivered;
+        confirm [GATEWAY_LISTENERS, "istioctl proxy-config secret SERVER   # a missing certificate is WARMING"];
     GatewayWrongProtocol = "gateway-wrong-protocol": Rejected, Configuration, Predicted, alerts [Rejected], traits []
         "The client and the gateway's server use different protocols on this port, such as plaintext and TLS."
         "Call the port that has the client's protocol, or correct the `protocol` and `tls` of the server, or the `targetPort` of the gateway's Service."
@@ -316,7 +316,7 @@ reasons! {
         "No route for the request's Host is attached to this port of the gateway, so the gateway answered 404."
         "Put the host into a server of the Gateway, and into a route that names this Gateway."
         log "Gateway: `404 NR route_not_found` without a cluster.",
-        confirm ["istioctl proxy-config routes SERVER   # the hosts of the gateway", GATEWAYS], fix Delivered;
+        confirm ["istioctl proxy-config routes SERVER   # the hosts of the gateway", GATEWAYS];
     GatewayLoop = "gateway-loop": Rejected, Configuration, Predicted, alerts [Rejected], traits []
         "A route of the gateway leads back to the gateway, so the call goes round until a limit ends it."
         "Give the gateway's own route the backend as its destination; in a VirtualService for `mesh` and a gateway, separate the two routes with `match.gateways`."

@@ -336,6 +336,8 @@ impl<'a> GatewayProxy<'_, 'a> {
             pod: self.pod.key.clone(),
             port: self.address.port,
             reads_http: false,
+            sends: call.sends.clone(),
+            detail: None,
             server: server.map(|server| server.field("", "")),
             tls: server.and_then(Server::tls_mode),
             route: None,
@@ -373,7 +375,7 @@ impl<'a> GatewayProxy<'_, 'a> {
         let because = || field.as_ref().map_or_else(|| detail.clone(), |field| format!("{field}: {detail}"));
         path.source.trace.add_step(Component::SourceProxy, || self.describe(&path.passage, what), because);
         let (server, route) = (server.or(path.passage.server), route.or(path.passage.route));
-        let passage = GatewayPassage { decided_by: field, server, route, ..path.passage };
+        let passage = GatewayPassage { decided_by: field, detail: Some(detail), server, route, ..path.passage };
         self.join(&passage, out, |ends| {
             hop::end_at_source(onward, path.source, SourceEnd::new(reason, Some(cause), status), ends)
         });

@@ -137,6 +137,8 @@ pub struct GatewayPassage {
     /// The port of the pod.
     pub port: u16,
     pub reads_http: bool,
+    /// The bytes as the gateway reads them, inside any TLS that it ends.
+    pub sends: ClientBytes,
     /// The server or listener that takes the call, or would take it without the fault in `decided_by`.
     pub server: Option<ObjectField>,
     /// How `server` handles TLS. `None` for plaintext, and if no server takes the call.
@@ -145,6 +147,8 @@ pub struct GatewayPassage {
     pub route: Option<RouteSummary>,
     /// The field that ends the call, or else the route that forwards it.
     pub decided_by: Option<ObjectField>,
+    /// What is wrong with that field.
+    pub detail: Option<String>,
     /// The connection that leaves the gateway. `None` if the gateway ends the call.
     pub hop: Option<Hop>,
     /// The security of `hop`.

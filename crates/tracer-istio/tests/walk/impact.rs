@@ -250,6 +250,7 @@ fn restores_a_changed_service_entry() {
         parents: vec![parent],
         gateways: Vec::new(),
         hostnames: Vec::new(),
+        manager: None,
         rules,
     };
     let direct = CallPrediction::new(&mesh.index, &to_api, AT).verdict;

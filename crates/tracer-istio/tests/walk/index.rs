@@ -406,6 +406,7 @@ fn every_kind() -> Vec<Delta> {
             outbound: None,
         }),
         Fact::VirtualService(VirtualService {
+            manager: None,
             key: key("app/web"),
             created: Timestamp(8),
             hosts: vec!["web".into(), "web.example.com".into(), "*.wild.org".into()],
@@ -481,6 +482,7 @@ fn gateway_route(name: &str, rules: GatewayRouteRules) -> GatewayRoute {
         parents: vec![parent],
         gateways: Vec::new(),
         hostnames: Vec::new(),
+        manager: None,
         rules,
     }
 }

@@ -269,6 +269,7 @@ impl Mesh {
         change: impl FnOnce(&mut VirtualService),
     ) -> &mut Self {
         let mut service = VirtualService {
+            manager: None,
             key: key(name),
             created: self.next_creation_time(),
             hosts: hosts.iter().map(|host| Name::from(*host)).collect(),

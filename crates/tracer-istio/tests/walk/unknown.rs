@@ -300,6 +300,7 @@ fn names_an_ignored_route_beside_many_valid_routes() {
             parents: vec![RouteParent { kind: RouteParentKind::Service, key: key("app/db"), port: None }],
             gateways: Vec::new(),
             hostnames: Vec::new(),
+            manager: None,
             rules: GatewayRouteRules::Http(rules),
         })
     };

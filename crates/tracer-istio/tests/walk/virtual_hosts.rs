@@ -507,6 +507,7 @@ fn ignored_routes_of_the_gateway_api_do_not_count_towards_the_limit() {
             parents: vec![RouteParent { kind: RouteParentKind::ServiceEntry, key: key("app/api"), port: None }],
             gateways: Vec::new(),
             hostnames: Vec::new(),
+            manager: None,
             rules: GatewayRouteRules::Http(rules),
         })
     };
@@ -539,6 +540,7 @@ fn routes_of_the_gateway_api_apply_to_exact_hosts() {
             parents: vec![parent],
             gateways: Vec::new(),
             hostnames: Vec::new(),
+            manager: None,
             rules: GatewayRouteRules::Http(vec![GatewayHttpRule::default()]),
         }));
         // The route has no backend. If the route applies, the proxy answers the request itself, and the reason changes.

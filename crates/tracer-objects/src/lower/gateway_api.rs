@@ -5,6 +5,7 @@
 //! may be in any namespace.
 
 use super::limits::lower_route_timeout;
+use super::managed_by::find_manager;
 use super::values::{ValueParser, to_name, to_names, to_object_key, to_optional_name, to_pattern};
 use crate::object::{self, BackendReference, GATEWAY_API, Metadata, ParentReference, RouteFilter, ValueMatch};
 use tracer_istio::mesh::facts::{
@@ -107,6 +108,7 @@ fn lower_route(
         gateways,
         hostnames: to_names(hostnames),
         rules,
+        manager: find_manager(metadata),
     })
 }
 

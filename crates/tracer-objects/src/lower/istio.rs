@@ -279,6 +279,7 @@ pub(super) fn lower_virtual_service(
         created: values.parse_creation_time(metadata),
         hosts: to_names(hosts),
         gateways: to_names(gateways),
+        manager: find_manager(metadata),
         export_to: parse_export_to(export_to.iter().map(String::as_str), namespace),
         http: http.iter().enumerate().map(|(at, route)| lower_http_route(route, at, metadata, values)).collect(),
         tls: tls

@@ -11,47 +11,48 @@ use tracer_program::source::KubeArgs;
 
 /// A question about a possible call, many such questions from a file, or an observed flow.
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("question").args(["flow", "batch", "from"]).required(true))]
+#[command(group = ArgGroup::new("question").args(["flow", "batch", "to"]).required(true))]
 pub struct ExplainArgs {
     /// Explain an observed flow. Its id is in the output of `why` and `observe -o json`. With -A, this works for
     /// flows of all nodes
     #[arg(value_name = "FLOW_ID")]
     pub flow: Option<String>,
     /// Set the client: a pod or a workload, such as shop/cart-0, cart-0.shop or deploy/cart, or an IP. For a workload,
-    /// all pods are simulated and the worst answer is shown
-    #[arg(long, value_name = "POD|WORKLOAD|IP", requires = "to", help_heading = "Possible call")]
+    /// all pods are simulated and the worst answer is shown [default: a client outside the cluster, which calls a gateway]
+    #[arg(long, value_name = "POD|WORKLOAD|IP", requires = "to", conflicts_with_all = ["flow", "batch"], help_heading = "Possible call")]
     pub from: Option<String>,
     /// Set the destination: IP:PORT, a DNS name such as web.shop:80 or db-0.db.shop:5432, a URL, or NAMESPACE/NAME:PORT
-    /// for a pod or a workload that is called by its pod IP
-    #[arg(long, value_name = "DESTINATION", requires = "from", help_heading = "Possible call")]
+    /// for a pod or a workload that is called by its pod IP. Without --from: a host of a gateway, such as
+    /// `https://shop.example.com/cart`, or the gateway's load balancer or node port
+    #[arg(long, value_name = "DESTINATION", help_heading = "Possible call")]
     pub to: Option<String>,
     /// Set the namespace of names and objects without one [default: any namespace for a unique name]
     #[arg(short, long, value_name = "NAMESPACE", help_heading = "Possible call")]
     pub namespace: Option<String>,
     /// Set what the client sends first [default: the protocol of a URL; HTTP for the name of a Service with a cluster IP
     /// and an HTTP port; otherwise, show the result for each possible value]
-    #[arg(long, value_name = "WHAT", requires = "from", help_heading = "Possible call")]
+    #[arg(long, value_name = "WHAT", requires = "to", help_heading = "Possible call")]
     pub send: Option<ClientProtocol>,
     /// Set the Host header, or :authority with http2. With '', send none [default: the destination, as curl sends it]
-    #[arg(long, value_name = "HOST", requires = "from", help_heading = "Possible call")]
+    #[arg(long, value_name = "HOST", requires = "to", help_heading = "Possible call")]
     pub host: Option<String>,
     /// Set the path of the request [default: /]
-    #[arg(long, value_name = "PATH", requires = "from", help_heading = "Possible call")]
+    #[arg(long, value_name = "PATH", requires = "to", help_heading = "Possible call")]
     pub path: Option<String>,
     /// Set the method of the HTTP request [default: GET]
-    #[arg(short = 'X', long, value_name = "METHOD", requires = "from", help_heading = "Possible call")]
+    #[arg(short = 'X', long, value_name = "METHOD", requires = "to", help_heading = "Possible call")]
     pub method: Option<String>,
     /// Add a header to the HTTP request; may be repeated
-    #[arg(short = 'H', long, value_name = "NAME: VALUE", requires = "from", value_parser = parse_header, help_heading = "Possible call")]
+    #[arg(short = 'H', long, value_name = "NAME: VALUE", requires = "to", value_parser = parse_header, help_heading = "Possible call")]
     pub header: Vec<(String, String)>,
     /// Set the server name in the TLS ClientHello. With '', send none [default: the destination's DNS name]
-    #[arg(long, value_name = "NAME", requires = "from", help_heading = "Possible call")]
+    #[arg(long, value_name = "NAME", requires = "to", help_heading = "Possible call")]
     pub sni: Option<String>,
     /// Set the ALPN protocols in the TLS ClientHello, separated by commas
-    #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "from", help_heading = "Possible call")]
+    #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "to", help_heading = "Possible call")]
     pub alpn: Vec<String>,
     /// Set the client's user ID. The sidecar does not capture connections of its own user
-    #[arg(long, value_name = "UID", requires = "from", help_heading = "Possible call")]
+    #[arg(long, value_name = "UID", requires = "to", help_heading = "Possible call")]
     pub uid: Option<u32>,
     /// Answer the questions in this file, one per line. A line is a JSON object such as
     /// {"id":1,"from":"shop/cart","to":"web.shop:80","send":"http"}. May be repeated
@@ -80,7 +81,7 @@ pub struct ExplainArgs {
     pub socket: PathBuf,
     /// Read the record of FLOW_ID from this journal instead of asking the daemon. With -, read records from stdin.
     /// May be repeated
-    #[arg(long, value_name = "FILE|-", conflicts_with_all = ["from", "batch", "socket", "kube"], help_heading = "Facts")]
+    #[arg(long, value_name = "FILE|-", conflicts_with_all = ["to", "batch", "socket", "kube"], help_heading = "Facts")]
     pub journal: Vec<PathBuf>,
     /// Set the namespace of mesh-tracer's DaemonSet. Used only for FLOW_ID with -A or --kube
     #[arg(long, value_name = "NAMESPACE", default_value = "mesh-tracer", help_heading = "Facts")]

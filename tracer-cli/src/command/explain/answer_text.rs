@@ -8,7 +8,9 @@ use crate::command::text::{
 use crate::records::UNKNOWN_CLIENT;
 use std::fmt::{self, Write};
 use std::net::SocketAddr;
-use tracer_api::{CallDestination, CallSource, CandidatePath, ExplainAnswer, Hop, HopAddress, LikelyCase, Step};
+use tracer_api::{
+    CallDestination, CallSource, CandidatePath, ExplainAnswer, Hop, HopAddress, LikelyCase, ProxyReply, Step,
+};
 
 /// The largest number of pods that an answer names, if the proxy can choose among several.
 const MAX_NAMED_PODS: usize = 3;
@@ -105,7 +107,7 @@ fn write_answer(answer: &ExplainAnswer, other_cases: &[&CandidatePath], out: &mu
 }
 
 fn write_candidate(label: &str, path: &CandidatePath, out: &mut String) -> fmt::Result {
-    let CandidatePath { class, reason, cause, security, when, hop: _, steps: _ } = path;
+    let CandidatePath { class, reason, cause, security, when, hop: _, gateways: _, reply: _, steps: _ } = path;
     let cause = cause.as_ref().map(|cause| format!(" ({cause})")).unwrap_or_default();
     writeln!(out, "  {label} {}  {reason}{cause}  {DIM}security {security}{DIM:#}", paint(class, class_style(class)))?;
     when.iter().try_for_each(|condition| writeln!(out, "     if {condition}"))
@@ -132,27 +134,58 @@ fn picture(answer: &ExplainAnswer) -> String {
         "undetermined" => "?",
         _ => ">",
     };
+    if answer.all_gateways().next().is_some() {
+        return picture_through_gateways(answer, &destination, arrow_head);
+    }
     let Some(hop) = &answer.hop else {
         return format!("{} --{arrow_head} {destination}", describe_source(&answer.from));
     };
-    let security = match &*answer.security {
-        "mutual-tls" => "mutual TLS",
-        "tls" => "TLS",
-        "app-tls" => "the application's TLS",
-        "none" => "plaintext",
-        _ => "",
-    };
-    let line = if security.is_empty() { "--".to_owned() } else { format!("--{security}--") };
     let is_service = answer.to.server.pod_unknown.as_deref() == Some("service");
     let separator = if is_service { " behind " } else { "; destination: " };
     let next_hop = describe_other_address(answer, hop).map(|to| format!("{to}{separator}")).unwrap_or_default();
-    format!("{} {line}{arrow_head} {next_hop}{destination}", describe_source(&answer.from))
+    format!("{} {}{arrow_head} {next_hop}{destination}", describe_source(&answer.from), draw_line(&answer.security))
+}
+
+/// Returns a line such as `outside client --plaintext--> gateway edge/ingress-0:8080, called as ... --X 404 NR`.
+fn picture_through_gateways(answer: &ExplainAnswer, destination: &str, arrow_head: &str) -> String {
+    let is_certain = !answer.gateways.is_empty();
+    let gateways = answer.all_gateways().take(answer.gateways.len().max(1));
+    let (mut parts, mut security, mut last) = (vec![describe_source(&answer.from)], &answer.security, None);
+    for (position, gateway) in gateways.enumerate() {
+        let called = if position == 0 && answer.to.server.pod.is_none() {
+            format!(", called as {destination}")
+        } else {
+            String::new()
+        };
+        parts.push(format!("{}> gateway {}:{}{called}", draw_line(security), gateway.pod, gateway.port));
+        (security, last) = (&gateway.security, gateway.hop.as_ref().filter(|_| is_certain));
+    }
+    parts.push(match (last, &answer.reply) {
+        (Some(hop), _) => format!("{}{arrow_head} {}", draw_line(security), describe_addresses(hop)),
+        (None, Some(ProxyReply { status, flag })) => {
+            let status = status.map_or_else(|| "closed".to_owned(), |status| status.to_string());
+            format!("--{arrow_head} {status} {}", flag.as_deref().unwrap_or_default()).trim_end().to_owned()
+        }
+        (None, None) => format!("--{arrow_head}"),
+    });
+    parts.join(" ")
+}
+
+fn draw_line(security: &str) -> &'static str {
+    match security {
+        "mutual-tls" => "--mutual TLS--",
+        "tls" => "--TLS--",
+        "app-tls" => "--the application's TLS--",
+        "none" => "--plaintext--",
+        _ => "--",
+    }
 }
 
 fn describe_source(CallSource { ip, namespace, pod, pod_unknown, mesh, .. }: &CallSource) -> String {
     let address = || ip.map_or_else(|| "?".to_owned(), |ip| ip.to_string());
     match (namespace, pod) {
         (Some(namespace), Some(pod)) => format!("{namespace}/{pod} ({})", describe_mesh(mesh)),
+        _ if ip.is_none() => "outside client".to_owned(),
         _ if ip.is_some_and(|ip| ip.is_unspecified()) => UNKNOWN_CLIENT.to_owned(),
         _ => format!("{} ({})", address(), pod_unknown.as_deref().unwrap_or("no pod")),
     }
@@ -189,9 +222,10 @@ fn describe_mesh(mesh: &str) -> &str {
 fn describe_other_address(answer: &ExplainAnswer, hop: &Hop) -> Option<String> {
     let ip = answer.to.server.ip;
     let is_same = |to: &HopAddress| to.address.parse::<SocketAddr>().is_ok_and(|address| address.ip() == ip);
-    if hop.to.iter().any(is_same) && hop.to.len() == 1 {
-        return None;
-    }
+    (!(hop.to.iter().any(is_same) && hop.to.len() == 1)).then(|| describe_addresses(hop))
+}
+
+fn describe_addresses(hop: &Hop) -> String {
     let name = |to: &HopAddress| match &to.pod {
         Some(pod) => format!("{pod} {}", to.address),
         None => to.address.clone(),
@@ -200,7 +234,7 @@ fn describe_other_address(answer: &ExplainAnswer, hop: &Hop) -> Option<String> {
     if hop.to.len() > MAX_NAMED_PODS {
         names.push(format!("{} more", hop.to.len() - MAX_NAMED_PODS));
     }
-    Some(if names.is_empty() { "an address from DNS".to_owned() } else { names.join(" or ") })
+    if names.is_empty() { "an address from DNS".to_owned() } else { names.join(" or ") }
 }
 
 #[cfg(test)]

@@ -1,14 +1,19 @@
 //! Turns a question with names into calls between pods and addresses.
 
 use super::CallQuestion;
+use super::outside_calls::{find_foreign_gaps, find_public_host};
 use crate::command::facts::NOW;
 use crate::names::{
     Destination, DestinationHost, NameScope, OUTSIDE_ADDRESS, ObjectName, Target, Targets, captures_dns, find_targets,
+    is_public_name,
 };
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+use tracer_api::Gap;
+use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::Pod;
+use tracer_istio::mesh::gateway::calls::{OUTSIDE_CLIENT, find_entries, is_gateway_address};
 use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::mesh::network_policy::{CutLifeline, find_cut_lifelines};
 use tracer_istio::mesh::protocol::Protocol;
@@ -29,6 +34,10 @@ pub struct NamedCalls {
     pub notes: Vec<String>,
     /// Whether the client dials a DNS name.
     pub dials_name: bool,
+    /// The gateways that may take the calls, and are not simulated.
+    pub gaps: Vec<Gap>,
+    /// Whether no simulated gateway serves the name. The one call then goes to a stand-in address, and has no verdict.
+    pub is_unserved: bool,
 }
 
 /// The client of a call, with its pod if it is one.
@@ -41,14 +50,37 @@ impl CallQuestion {
         let mut notes = Vec::new();
         let clients = find_clients(index, scope, &question.from, &mut notes)?;
         let namespace = clients[0].1.map(|pod| &*pod.key.namespace).or(scope.namespace.as_deref());
-        let Targets { servers, host, notes: target_notes } = find_targets(index, scope, namespace, &to, NOW)?;
+        let targets = find_targets(index, scope, namespace, &to, NOW);
+        let is_outside_client = clients[0].1.is_none();
+        let public_host = find_public_host(&to).filter(|host| is_public_name(index, scope, namespace, host, NOW));
+        let mut gaps = Vec::new();
+        if let Some(host) = &public_host {
+            let is_served = !find_entries(index, host, 443, NOW).is_empty();
+            gaps = find_foreign_gaps(index, host);
+            if question.from.is_empty() || is_outside_client && (is_served || !gaps.is_empty()) {
+                return question.to_gateway_calls(index, &clients[0].0, &to, host);
+            }
+            // A ServiceEntry shows that the name is meant to lead out of the cluster.
+            gaps.extend((is_served && index.services_named(host).is_empty()).then(|| {
+                let says =
+                    format!("a gateway of this cluster has the host {host}, so the call may come back through it");
+                Gap::new(GapKind::Gateway, says).with_remedy("ask about that part without --from")
+            }));
+        }
+        let Targets { servers, host, notes: target_notes } = targets?;
         notes.extend(target_notes);
-        let request = question.request_head(index);
+        let request = question.request_head(index, Some(&to));
         let mut calls = Vec::new();
         for (client, server) in choose_pairs(&clients, &servers, &mut notes)? {
             let ((from, pod), (target, port)) = (&clients[client], &servers[server]);
             let to = Endpoint::new(target.address_for(index, pod.map(Arc::as_ref)), *port);
             calls.push(question.call_between(from.clone(), to, host.as_deref(), &request)?);
+        }
+        if question.from.is_empty() && !calls.iter().all(|call| is_gateway_address(index, call.to, NOW)) {
+            return Err(
+                "from is missing, and the destination is no gateway among the facts; name the client with --from"
+                    .to_owned(),
+            );
         }
         let dials_name = host.is_some();
         if let Some(host) = host.filter(|_| calls.iter().any(|call| call.to.ip == OUTSIDE_ADDRESS)) {
@@ -57,7 +89,7 @@ impl CallQuestion {
                  for its real address are not considered"
             ));
         }
-        Ok(NamedCalls { calls, notes, dials_name })
+        Ok(NamedCalls { calls, notes, dials_name, gaps, is_unserved: false })
     }
 
     /// Returns the question with the protocol that its Service declares, and a note about this assumption. Returns
@@ -66,7 +98,11 @@ impl CallQuestion {
     /// `impact` assumes this only before a change: that can declare another protocol, but the client would stay the same.
     pub(in crate::command) fn with_declared_protocol(&self, index: &Index, call: &Call) -> Option<(Self, String)> {
         let to: Destination = self.send.is_none().then(|| self.to.parse().ok())??;
-        if self.host.is_some() || to.scheme.is_some() || matches!(to.host, DestinationHost::Ip(_)) {
+        if self.from.is_empty()
+            || self.host.is_some()
+            || to.scheme.is_some()
+            || matches!(to.host, DestinationHost::Ip(_))
+        {
             return None;
         }
         let AddressOwner::Service(service) = index.address_owner(call.to.ip, NOW) else { return None };
@@ -90,7 +126,7 @@ impl CallQuestion {
         })?;
         let mut question = self.clone();
         question.send = question.send.or(to.send().map(str::to_owned));
-        if super::question::is_http(question.send.as_deref()) {
+        if super::question::is_http(question.send.as_deref()) || question.send.as_deref() == Some("tls") {
             question.path = question.path.or(to.path.clone());
         }
         if question.alpn.is_empty() && question.send.as_deref() == Some("tls") {
@@ -127,7 +163,7 @@ fn find_clients<'a>(
     text: &str,
     notes: &mut Vec<String>,
 ) -> Result<Vec<Client<'a>>, String> {
-    if let Ok(ip) = text.parse::<IpAddr>() {
+    if let Some(ip) = text.parse::<IpAddr>().ok().or(text.is_empty().then_some(OUTSIDE_CLIENT)) {
         return Ok(vec![(CallSource::Ip(ip), index.pod_at(ip.to_canonical(), NOW))]);
     }
     let name: ObjectName = text.parse().map_err(|_| {

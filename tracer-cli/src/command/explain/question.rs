@@ -1,7 +1,7 @@
 //! A question about a possible call, and what its client sends.
 
 use super::tokens;
-use crate::names::Destination;
+use crate::names::{Destination, DestinationHost};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tracer_api::BatchQuestion;
@@ -22,7 +22,8 @@ pub(super) fn is_http(send: Option<&str>) -> bool {
 /// A call that may happen, as the user describes it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CallQuestion {
-    /// An IP address, or a pod or workload (see [`ObjectName`](crate::names::ObjectName)).
+    /// An IP address, or a pod or workload (see [`ObjectName`](crate::names::ObjectName)). Empty for a client outside
+    /// the cluster.
     pub from: String,
     /// An address, a DNS name, a URL, or a pod or workload (see [`Destination`]).
     pub to: String,
@@ -54,25 +55,43 @@ impl CallQuestion {
             _ => return Err(format!("from must be namespace/pod or an IP, not {:?}", self.from)),
         };
         let to: SocketAddr = self.to.parse().map_err(|_| format!("to must be IP:PORT, not {:?}", self.to))?;
-        self.call_between(from, Endpoint::new(to.ip(), to.port()), None, &self.request_head(index))
+        self.call_between(from, Endpoint::new(to.ip(), to.port()), None, &self.request_head(index, None))
     }
 
     /// Returns the head of the request. The RequestAuthentications in `index` define where it has JSON Web Tokens.
-    pub(super) fn request_head(&self, index: &Index) -> Arc<RequestHead> {
-        let is_grpc = self.send.as_deref() == Some("grpc");
+    pub(super) fn request_head(&self, index: &Index, to: Option<&Destination>) -> Arc<RequestHead> {
+        let is_grpc = self.send.as_deref() == Some("grpc") || to.is_some_and(|to| to.scheme == Some("grpcs"));
         let mut request = RequestHead {
             is_http10: self.send.as_deref() == Some("http1.0"),
             method: tracer_text::pattern(self.method.as_deref().unwrap_or(if is_grpc { "POST" } else { "GET" })),
             path: tracer_text::request_text(self.path.as_deref().unwrap_or("/")),
             headers: self.headers.iter().filter(|(name, _)| !is_host_header(name)).map(to_header).collect(),
             tokens: Vec::new(),
-            host_in_tls: None,
+            host_in_tls: self.find_host_in_tls(to),
         };
         if is_grpc && request.headers.iter().all(|(name, _)| name != "content-type") {
             request.headers.push(("content-type".into(), "application/grpc".into()));
         }
         request.tokens = tokens::read_tokens(index, &request);
         Arc::new(request)
+    }
+
+    fn explicit_host(&self) -> Option<&String> {
+        self.host.as_ref().or(self.headers.iter().find(|(name, _)| is_host_header(name)).map(|(_, value)| value))
+    }
+
+    /// Returns the Host, if the question shows that its TLS carries a request. The default is the server name.
+    fn find_host_in_tls(&self, to: Option<&Destination>) -> Option<Name> {
+        let has_details =
+            self.host.is_some() || self.path.is_some() || self.method.is_some() || !self.headers.is_empty();
+        let is_request = has_details || to.is_some_and(|to| !to.alpn().is_empty());
+        let dialled = || match &to?.host {
+            DestinationHost::Dns(name) => Some(name.trim_end_matches('.').to_owned()),
+            DestinationHost::Ip(ip) => Some(default_host(Endpoint::new(*ip, 80), None)),
+            DestinationHost::Object(_) => None,
+        };
+        let host = self.explicit_host().or(self.sni.as_ref().filter(|name| !name.is_empty())).cloned().or_else(dialled);
+        host.filter(|_| is_request && self.send.as_deref() == Some("tls")).map(|host| tracer_text::host(&host))
     }
 
     /// Returns the call to `to`. `dialled` is the DNS name that resolved to this address, if the client used one.
@@ -112,15 +131,16 @@ impl CallQuestion {
         Ok(())
     }
 
-    /// Returns the names of the fields that the user has set, but that have no effect on the answer.
-    pub(in crate::command) fn ignored_fields(&self) -> Vec<String> {
+    /// Returns the names of the fields that the user has set, but that have no effect on the answer. A gateway
+    /// can read a request inside TLS.
+    pub(in crate::command) fn ignored_fields(&self, has_gateway: bool) -> Vec<String> {
         let send = self.send.as_deref().or_else(|| self.to.parse::<Destination>().ok()?.send());
         let is_set = |value: &Option<String>| value.as_ref().is_some_and(|value| !value.is_empty());
-        let is_http = is_http(send);
+        let is_http = is_http(send) || has_gateway && matches!(send, None | Some("tls"));
         // If `send` is not set, the answer covers every protocol, including HTTP. The path, the method and the headers
         // are used for the HTTP case. `host` is ignored, because the answer covers every possible Host.
         let may_be_http = is_http || send.is_none();
-        let is_tls = send == Some("tls");
+        let is_tls = send == Some("tls") || has_gateway && send.is_none();
         let mut ignored = self.unknown_fields.clone();
         let fields = [
             ("host", is_set(&self.host) && !is_http),
@@ -139,8 +159,7 @@ impl CallQuestion {
         Ok(match self.send.as_deref() {
             None => ClientBytes::Unknown,
             Some(http) if HTTP_SENDS.contains(&http) => {
-                let header = self.headers.iter().find(|(name, _)| is_host_header(name)).map(|(_, value)| value);
-                let host = self.host.as_ref().or(header).cloned().unwrap_or_else(|| default_host(to, dialled));
+                let host = self.explicit_host().cloned().unwrap_or_else(|| default_host(to, dialled));
                 ClientBytes::Http { http2: matches!(http, "http2" | "grpc"), host: MaybeKnown::Known(host_name(&host)) }
             }
             Some("tls") => ClientBytes::Tls {

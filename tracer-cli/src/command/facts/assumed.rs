@@ -15,6 +15,8 @@ pub(in crate::command) fn add_assumptions(assumed: &Assumptions, answer: &mut Ex
     let ends =
         ends.filter_map(|(namespace, name)| Some(ObjectKey { namespace: namespace.clone()?, name: name.clone()? }));
     let hops = answer.hop.iter().chain(answer.candidates.iter().filter_map(|path| path.hop.as_ref()));
+    let hops = hops.chain(answer.all_gateways().filter_map(|gateway| gateway.hop.as_ref()));
+    let ends = ends.chain(answer.all_gateways().filter_map(|gateway| parse_key(&gateway.pod)));
     let reached = hops.flat_map(|hop| &hop.to).filter_map(|address| parse_key(address.pod.as_ref()?));
     let pods: Vec<ObjectKey> = ends.chain(reached).collect();
     let service = to.service.as_ref().and_then(|service| parse_key(service));

@@ -151,8 +151,11 @@ impl Question {
         notes: &mut BTreeSet<String>,
     ) -> Result<Self, String> {
         question.refuse_misspelt_fields()?;
-        let NamedCalls { calls, notes: own_notes, dials_name } = question.to_calls(index, scope)?;
-        notes.extend(own_notes);
+        let NamedCalls { calls, notes: own_notes, dials_name, gaps, is_unserved } = question.to_calls(index, scope)?;
+        if let Some(gap) = gaps.first().filter(|_| is_unserved) {
+            return Err(gap.says.clone());
+        }
+        notes.extend(own_notes.into_iter().chain(gaps.into_iter().map(|gap| gap.says)));
         let is_in_cluster = calls.iter().any(|call| match index.address_owner(call.to.ip, NOW) {
             AddressOwner::Service(service) => service.registry == ServiceRegistry::Kubernetes,
             owner => matches!(owner, AddressOwner::Pod(_)),
@@ -229,7 +232,12 @@ impl Question {
     fn answer(&self, reviewed: &[ReviewedCall], common: &[Gap], guard: &ImpactGuard) -> Option<(CallImpact, bool)> {
         let (tracked, ReviewedCall { change, awaits_restart }) =
             self.calls.iter().zip(reviewed).min_by_key(|(_, own)| rank(&own.change))?;
-        let mut impact = CallImpact::new(self.id.clone(), &tracked.before, change, self.asked.ignored_fields());
+        let mut impact = CallImpact::new(
+            self.id.clone(),
+            &tracked.before,
+            change,
+            self.asked.ignored_fields(self.asked.from.is_empty()),
+        );
         let seems_to_work = change.effect != Effect::Breaks && tracked.before.verdict.class != Class::Rejected;
         let is_unresolved = seems_to_work && (self.is_name_gone || self.is_dns_cut);
         if is_unresolved {

@@ -36,6 +36,19 @@ fn describe_change(ObjectChange { before, after, .. }: &ObjectChange) -> Vec<Pat
             format!("{} in {object}", describe_modes(Some(old), new))
         }
         (_, Fact::PeerAuthentication(new)) => format!("{} in the new {object}", describe_modes(None, new)),
+        (Some(Fact::DestinationRule(old)), Fact::DestinationRule(new)) if old.export_to != new.export_to => {
+            format!("adds the gateway's namespace to `exportTo` of {object}")
+        }
+        (Some(Fact::VirtualService(old)), Fact::VirtualService(new)) if old.export_to != new.export_to => {
+            format!("adds the gateway's namespace to `exportTo` of {object}")
+        }
+        (Some(Fact::VirtualService(old)), Fact::VirtualService(new)) if old.gateways != new.gateways => {
+            format!("corrects the Gateway in `gateways` of {object}")
+        }
+        (Some(Fact::HTTPRoute(old)), Fact::HTTPRoute(new)) if old.gateways != new.gateways => {
+            format!("corrects the Gateway in `parentRefs` of {object}")
+        }
+        (Some(_), Fact::VirtualService(_) | Fact::HTTPRoute(_)) => format!("corrects the backend's port in {object}"),
         (Some(_), Fact::DestinationRule(_)) => format!("corrects the TLS mode in {object}"),
         (None, Fact::DestinationRule(_)) => format!("sets the port's TLS mode in the new {object}"),
         (_, Fact::Sidecar(_)) => format!("adds the Service's host to `egress` of {object}"),

@@ -1,6 +1,6 @@
 //! Routes of the Gateway API.
 
-use super::{HttpMatch, ObjectKey, RouteTimeouts, Timestamp};
+use super::{HttpMatch, Manager, ObjectKey, RouteTimeouts, Timestamp};
 use crate::net::Name;
 
 /// An HTTPRoute, GRPCRoute, TCPRoute or TLSRoute.
@@ -13,6 +13,7 @@ pub struct GatewayRoute {
     /// If empty, the hosts of the parent apply. For a parent in `parents`, only a TLSRoute uses them.
     pub hostnames: Vec<Name>,
     pub rules: GatewayRouteRules,
+    pub manager: Option<Manager>,
 }
 
 /// A Gateway in the `parentRefs` of a route.

@@ -172,6 +172,7 @@ pub struct VirtualService {
     pub http: Vec<HttpRoute>,
     pub tls: Vec<L4Route>,
     pub tcp: Vec<L4Route>,
+    pub manager: Option<Manager>,
 }
 
 /// An `http` route of a VirtualService.

@@ -30,6 +30,10 @@ pub struct GatewayEntry {
     pub pod: ObjectKey,
     /// The load balancer, or else the gateway's Service, or else the pod.
     pub address: Endpoint,
+    /// Whether the port has a route for the host.
+    pub is_routed: bool,
+    /// What the server for the host expects, as a value of `--send`.
+    pub send: Option<&'static str>,
 }
 
 /// How closely a gateway is set up for a host. The closest is last.
@@ -97,11 +101,32 @@ pub fn find_entries(index: &Index, host: &str, port: u16, as_of: Ktime) -> Vec<G
             (is_unselected && target.is_some(), Closeness::Unselected),
         ];
         let closeness = signs.into_iter().find_map(|(applies, closeness)| applies.then_some(closeness))?;
-        Some((closeness, GatewayEntry { pod: pod.key.clone(), address: find_address(index, pod, &targets, port) }))
+        let is_called = |server: &&Server<'_>| server.port() == port;
+        let server = servers.iter().filter(is_called).max_by_key(|server| server.has_host(host));
+        let send = match server {
+            Some(server) if server.is_plain_http() => Some("http"),
+            Some(server) => server.tls_mode().map(|_| "tls"),
+            None => Some(if port % 1000 == 443 { "tls" } else { "http" }),
+        };
+        let address = find_address(index, pod, &targets, port);
+        Some((closeness, GatewayEntry { pod: pod.key.clone(), address, is_routed, send }))
     };
     let judged: Vec<_> = gateways.iter().filter_map(judge).collect();
     let best = judged.iter().map(|(closeness, _)| *closeness).max();
     judged.into_iter().filter(|(closeness, _)| Some(*closeness) == best).map(|(_, entry)| entry).collect()
+}
+
+/// Returns whether an address belongs to a gateway: to its pod, its Service, its node port or its load balancer.
+pub fn is_gateway_address(index: &Index, to: Endpoint, as_of: Ktime) -> bool {
+    let owner = index.address_owner(to.ip, as_of);
+    let service = owner.kubernetes_service().or_else(|| Some(index.forwarded_port(owner, to.port)?.0));
+    let is_behind = |pod: &Arc<Pod>| match service {
+        Some(own) => {
+            own.key.namespace == pod.key.namespace && !own.selector.is_empty() && own.selector.selects(&pod.labels)
+        }
+        None => pod.ips.contains(&to.ip),
+    };
+    index.find_balanced_gateway(to).is_some() || index.gateway_pods().any(is_behind)
 }
 
 /// Returns the hosts that the servers and the routes of Istio's gateways have, without `*`.

@@ -211,7 +211,9 @@ fn explain_missing_route<'a>(scope: &ProxyScope<'a>, servers: &[Server<'a>], hos
         };
         let is_near = names_namesake(scope, routes, server);
         // A route with a wildcard that names another gateway is that gateway's business.
-        let is_stranger = detachment == Some(Detachment::OtherGateway) && rank != usize::MAX && !is_near;
+        // Anyone can send the name of a Service as Host, and the routes for that name are not meant for the gateway.
+        let is_public = rank == usize::MAX && !host.ends_with(scope.index.domain().suffix());
+        let is_stranger = detachment == Some(Detachment::OtherGateway) && !is_public && !is_near;
         (!is_stranger).then_some(((detachment.is_none(), detachment, is_near, rank), routes, server))
     });
     let Some(((_, detachment, ..), routes, server)) =
