@@ -145,6 +145,18 @@ pub(crate) fn run_app_tests(workspace: &Workspace, args: &ScenarioArgs) -> Resul
     run_scenarios(workspace, "app-tests", Part::Apps, (1, ClusterContent::MeshAndAppImage), args)
 }
 
+/// Runs generated cases with a real Istio, and counts each comparison of a case of `testing/generator` as a test.
+pub(crate) fn run_generated_tests(workspace: &Workspace, args: &ScenarioArgs) -> Result<Tally> {
+    if args.flags.iter().any(|flag| flag == "--replay") {
+        let programs = workspace.build_programs(Profile::Dev, &["mesh-tracer", "generated-tests"])?;
+        return test_programs::run_and_count(
+            Command::new(programs.join("generated-tests")).args(&args.flags),
+            Tally::parse,
+        );
+    }
+    run_scenarios(workspace, "generated-tests", Part::Istio, (1, ClusterContent::Mesh), args)
+}
+
 /// Runs the program `name`, which needs the part `tools`, on the cluster of `args` or on a new one.
 fn run_scenarios(
     workspace: &Workspace,

@@ -161,6 +161,8 @@ enum ClusterTask {
     TestFailures(ScenarioArgs),
     /// Deploy real applications under STRICT, paste the printed commands, and ask each application whether it works
     TestApps(ScenarioArgs),
+    /// Compare `explain` and `why` with a real Istio on generated gateways, routes and policies
+    TestGenerated(ScenarioArgs),
     /// Stop the cluster that `up` started
     Down,
 }
@@ -217,6 +219,9 @@ fn main() -> ExitCode {
         }
         Task::Cluster { task: ClusterTask::TestApps(args) } => {
             cluster::run_app_tests(&workspace, &args).map(Tally::is_success)
+        }
+        Task::Cluster { task: ClusterTask::TestGenerated(args) } => {
+            cluster::run_generated_tests(&workspace, &args).map(Tally::is_success)
         }
         Task::Cluster { task: ClusterTask::Test } => Ok(test::run_parts(&workspace, &[TestPart::Cluster]).is_success()),
         Task::Cluster { task: ClusterTask::TestIstio } => {

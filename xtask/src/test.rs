@@ -54,6 +54,8 @@ pub(crate) enum TestPart {
     Failures,
     /// The printed advice on the real etcd, Redis, Prometheus, Kafka Connect and MariaDB
     Apps,
+    /// 1,000 calls through generated gateways, routes and policies with a real Istio
+    Generated,
     /// Every fuzz target, for a short time
     Fuzz,
     /// The client for macOS and Windows
@@ -104,6 +106,7 @@ impl TestPart {
             Self::Custom => cluster::run_istio_tests(workspace, 2, ClusterContent::CustomMeshAndWorkloads),
             Self::Failures => cluster::run_failure_tests(workspace, &cluster::ScenarioArgs::default()),
             Self::Apps => cluster::run_app_tests(workspace, &cluster::ScenarioArgs::default()),
+            Self::Generated => cluster::run_generated_tests(workspace, &cluster::ScenarioArgs::default()),
             Self::Fuzz => fuzz::fuzz_decoders(workspace, FUZZ_SECONDS, None),
             Self::Clients => as_one_test(release::test_clients),
             Self::Install => as_one_test(release::test_installation),

@@ -11,12 +11,10 @@ const INSTALL: [&str; 4] = ["install", "--skip-confirmation", "--filename", "ist
 /// Installs DNS, Istio, mesh-tracer and, unless `is_bare`, the workloads. Prints a line for each step.
 pub(crate) fn install(mesh: &IstioMesh<'_>, is_bare: bool) -> Result<()> {
     run_step("a DNS server", || mesh.apply("dns.yaml"))?;
-    if !is_bare {
-        run_step("the Gateway API", || {
-            let definitions = istio_folder(mesh.workspace).join(GATEWAY_API_FOLDER).display().to_string();
-            mesh.kubectl(&["apply", "--server-side", "-f", &definitions]).map(drop)
-        })?;
-    }
+    run_step("the Gateway API", || {
+        let definitions = istio_folder(mesh.workspace).join(GATEWAY_API_FOLDER).display().to_string();
+        mesh.kubectl(&["apply", "--server-side", "-f", &definitions]).map(drop)
+    })?;
     match mesh.installation {
         Installation::Plain => install_plain(mesh, is_bare)?,
         Installation::Custom => install_custom(mesh)?,

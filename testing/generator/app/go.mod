@@ -1,0 +1,3 @@
+module generator-app
+
+go 1.26.0

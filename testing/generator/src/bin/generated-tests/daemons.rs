@@ -1,0 +1,54 @@
+//! Asks the cluster's daemons about the calls of a case.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use serde_json::Value;
+use tracer_generator::judge::Grade;
+use tracer_generator::recording::RecordedCase;
+use tracer_generator::why::{find_record, grade_record, has_visible_failure};
+use tracer_harness::shell;
+
+use crate::api::wait_for;
+use crate::client::CallResult;
+
+/// The slowest verdict of a daemon takes 12 s.
+const VERDICT_SECONDS: f64 = 14.0;
+
+/// Waits for the record of each call, and then asks `why` about each client. Returns each call's grade and record.
+pub(crate) fn grade_calls(
+    program: &Path,
+    kubeconfig: &Path,
+    case: &RecordedCase,
+    results: &[CallResult],
+) -> Result<Vec<(Grade, Value)>> {
+    let since = &results.first().context("the case has no call")?.start;
+    let ask = |args: &[&str]| {
+        let mut command = Command::new(program);
+        command.env("KUBECONFIG", kubeconfig).args(args).args(["--all-nodes", "--output=json", "--since", since]);
+        let output = shell::read_output(&mut command)?;
+        anyhow::Ok(serde_json::Deserializer::from_str(&output).into_iter().collect::<Result<Vec<Value>, _>>()?)
+    };
+    let mut answers: BTreeMap<&str, Value> = case.calls.iter().map(|(call, _)| (&*call.from, Value::Null)).collect();
+    let observe: Vec<_> = ["observe"].into_iter().chain(answers.keys().flat_map(|pod| ["--from-pod", pod])).collect();
+    let calls = || case.calls.iter().zip(results);
+    let elapsed = shell::start_stopwatch();
+    let records = wait_for("the records of the calls", || {
+        let records = ask(&observe)?;
+        let is_complete = calls().all(|((call, truth), result)| {
+            let record = find_record(call, result.port, &records);
+            record.is_some_and(|record| record["class"] == "rejected" || !has_visible_failure(call, truth))
+        });
+        Ok((is_complete || elapsed() > VERDICT_SECONDS).then_some(records))
+    })?;
+    for (pod, answer) in &mut answers {
+        *answer = ask(&["why", pod])?.pop().context("`why` printed nothing")?;
+    }
+    let graded = calls().map(|((call, truth), result)| {
+        let record = find_record(call, result.port, &records);
+        (grade_record(call, truth, record, &answers[&*call.from]), record.cloned().unwrap_or_default())
+    });
+    Ok(graded.collect())
+}

@@ -1,0 +1,61 @@
+//! Decides whether the daemons' record of a call, and the answer of `why`, describe what really happened.
+
+use serde_json::Value;
+
+use crate::case::{Call, items, text};
+use crate::judge::{Grade, find_ending, translate_to_grpc};
+use crate::truth::Truth;
+
+/// The gaps with which `why` states that it cannot read the answers inside TLS.
+const TLS_GAPS: [&str; 2] = ["gateway-tls", "application-tls"];
+
+/// Returns the record that has the last word on the connection from `port` of the call's client.
+pub fn find_record<'r>(call: &Call, port: u16, records: &'r [Value]) -> Option<&'r Value> {
+    let is_own = |record: &&Value| {
+        let client = &record["client"];
+        client["port"] == port && call.from.split_once('/') == Some((text(&client["namespace"]), text(&client["pod"])))
+    };
+    records.iter().filter(is_own).max_by_key(|record| (record["reporter"] == "source", record["scope"] == "failure"))
+}
+
+/// Returns whether a call failed in a way that its client's node can see. The answers inside TLS are hidden.
+pub fn has_visible_failure(call: &Call, truth: &Truth) -> bool {
+    truth.signature.is_none() && (call.send != "tls" || truth.status.is_none())
+}
+
+/// Grades a call by its record. `answer` is that of `why` for the call's client.
+pub fn grade_record(call: &Call, truth: &Truth, record: Option<&Value>, answer: &Value) -> Grade {
+    let Some(record) = record else { return Grade::Disagrees("no record".to_owned()) };
+    let (is_rejected, reason) = (record["class"] == "rejected", text(&record["reason"]));
+    let ending = find_ending(call, truth);
+    let is_true = |verdict: &Value| match &ending {
+        Some(ending) if verdict["class"] == "rejected" => ending.reasons.contains(&text(&verdict["reason"])),
+        _ => verdict["class"] != "rejected" && truth.signature.is_some(),
+    };
+    let candidates = items(&record["candidates"]);
+    if record["class"] == "undetermined" || is_rejected && record["reason"].is_null() {
+        let is_possible = candidates.iter().any(is_true) || candidates.is_empty() && (!is_rejected || ending.is_some());
+        let reasons: Vec<_> = candidates.iter().map(|candidate| text(&candidate["reason"])).collect();
+        let remark = format!("{} with the candidates {reasons:?}", text(&record["class"]));
+        return if is_possible { Grade::Gap(remark) } else { Grade::Disagrees(remark) };
+    }
+    if !is_true(record) {
+        let has_tls_gap = items(&answer["gaps"]).iter().any(|gap| TLS_GAPS.contains(&text(&gap["code"])));
+        let is_hidden = !is_rejected && !has_visible_failure(call, truth) && has_tls_gap;
+        let remark = format!("{} as {reason}", text(&record["class"]));
+        return if is_hidden { Grade::Gap("the answer is inside TLS".to_owned()) } else { Grade::Disagrees(remark) };
+    }
+    if is_rejected && !items(&answer["troubles"]).iter().any(|problem| problem["reason"] == reason) {
+        return Grade::Disagrees(format!("`why` does not list {reason}"));
+    }
+    let is_sent = |status: u64| {
+        truth.status.map(u64::from) == Some(status) || truth.grpc_status == Some(translate_to_grpc(status))
+    };
+    let failure = &record["failure"];
+    let is_logged = |flag: &str| truth.log.iter().any(|line| line.has_flag(flag));
+    if failure["status"].as_u64().is_none_or(is_sent) && failure["response_flag"].as_str().is_none_or(is_logged) {
+        Grade::Agrees
+    } else {
+        Grade::Disagrees(format!("{reason} with {} {}", failure["status"], failure["response_flag"]))
+    }
+}
