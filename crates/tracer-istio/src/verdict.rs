@@ -167,6 +167,7 @@ codes! {
         ServerNameMissing = "server-name-missing",
         CertificateMissing = "certificate-missing",
         ClientCertificateMissing = "client-certificate-missing",
+        NotHttp = "not-http",
         HostNotServed = "host-not-served",
         RouteMissing = "route-missing",
         RouteNotBound = "route-not-bound",

@@ -56,7 +56,7 @@ pub(super) fn propose_at_gateway(context: &FixContext<'_>) -> Vec<Proposal> {
 pub(super) fn find_edit(context: &FixContext<'_>) -> Option<GatewayEdit> {
     let (index, passage) = (context.index, context.outcome.gateways.last()?);
     let (object, gateway) = (&passage.route.as_ref()?.object, passage.server.as_ref()?);
-    let routes = index.routes_of_gateways().find(|own| own.object() == (object.kind, &object.key))?;
+    let routes = index.routes_of_object(object.kind, &object.key)?;
     let editor = Editor { context, passage, routes, gateway: (gateway.kind, &gateway.key) };
     let field = passage.decided_by.as_ref()?;
     match (context.outcome.causes.first()?, field.kind, &*field.path) {
@@ -130,7 +130,7 @@ impl<'a> Editor<'_, 'a> {
         rule.export_to = Some(self.widen(rule.export_to.as_ref()?)?);
         let host = index.domain().resolve_short_name(&rule.host, &key.namespace);
         let instruction = format!("Add {} to `spec.exportTo` of DestinationRule {key}", self.passage.pod.namespace);
-        let users = self.find_users(&host, |_| true);
+        let users = self.find_users(&host, |own| own.destinations().any(|to| to.subset.is_some()));
         self.finish(Fact::DestinationRule(rule), instruction, &users, |own, to| {
             to.subset.is_some() && self.leads_to(own, to, &host)
         })
@@ -218,7 +218,9 @@ impl<'a> Editor<'_, 'a> {
     /// Returns the gateways' routes that lead to a host.
     fn find_users(&self, host: &str, is_concerned: impl Fn(&HostRoutes) -> bool) -> Vec<&'a HostRoutes> {
         let all = self.context.index.virtual_services_routing_to(host).iter().map(AsRef::as_ref);
-        all.filter(|own: &&HostRoutes| own.gateways.iter().any(|name| *name != "mesh") && is_concerned(own)).collect()
+        all.filter(|own: &&HostRoutes| own.gateways.iter().any(|name| *name != "mesh") && is_concerned(own))
+            .take(MAX_USERS)
+            .collect()
     }
 
     fn find_host(&self) -> Option<String> {
@@ -266,13 +268,15 @@ impl<'a> Editor<'_, 'a> {
                 count += 1;
             }
         }
-        let is_narrow = count == 1 && hosts.iter().eq([&asked]);
+        let is_narrow = count == 1 && concerned.len() < MAX_USERS && hosts.iter().eq([&asked]);
         Some(GatewayEdit { fact, instruction, published: published.into_iter().collect(), is_narrow })
     }
 }
 
 /// The number of hosts that are listed for each route.
 const MAX_HOSTS: usize = 8;
+/// The number of objects with routes that are listed for one backend.
+const MAX_USERS: usize = 32;
 
 fn describe_path(matched: &HttpMatch) -> String {
     match &matched.uri {

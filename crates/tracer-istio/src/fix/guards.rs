@@ -139,6 +139,7 @@ impl<'a> Guard<'a> {
         AccessRequest {
             peer: client.filter(|client| has_identity && !client.host_network).map(identify),
             source: addresses.find(|ip| ip.is_ipv4() == destination.ip.to_canonical().is_ipv4()),
+            source_ranges: Vec::new(),
             at_waypoint: self.at_waypoint,
             destination,
             sni: Name::default(),
@@ -148,7 +149,13 @@ impl<'a> Guard<'a> {
 
     /// Returns a request of which nothing is known.
     pub(super) fn any_request(&self) -> HttpAccess<'a> {
-        HttpAccess { authority: None, head: None, token: self.any_token(), release: self.scope.release() }
+        HttpAccess {
+            authority: None,
+            head: None,
+            kept_method: None,
+            token: self.any_token(),
+            release: self.scope.release(),
+        }
     }
 
     /// Returns a token that may meet any condition.

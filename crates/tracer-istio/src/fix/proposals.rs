@@ -9,7 +9,6 @@ use super::routes::{change_called_port, change_inbound_port, declare_in_service_
 use super::{Proposal, ProposedObject};
 use crate::mesh::facts::{ClientTlsMode, Fact, Manager, MtlsMode};
 use crate::verdict::{Cause, Reason, Security};
-use crate::walk::outcome::Component;
 
 /// Returns the proposals for a call, the best first. Those that weaken security come last, and before them those that
 /// change a Service which an operator would change back at once.
@@ -26,7 +25,7 @@ fn propose_for_reason(context: &FixContext<'_>, cause: Option<Cause>) -> Vec<Pro
     use Cause as C;
     use Reason as R;
     match (context.outcome.reason, cause) {
-        _ if context.outcome.ended_at() == Component::Gateway => propose_at_gateway(context),
+        _ if context.outcome.ends_at_gateway() => propose_at_gateway(context),
         (_, Some(C::MixedHeadlessEndpoints | C::EndpointWithoutLabel)) => add_tls_mode_label(context),
         (_, Some(C::LabelWithoutSidecar)) => disable_tls_mode_label(context),
         (_, Some(C::ServiceNotVisible)) => make_service_visible(context),

@@ -21,6 +21,8 @@ pub(crate) struct AccessRequest<'a> {
     /// The identity in the client's mesh certificate. `None`: the client has no such certificate.
     pub(crate) peer: Option<ClientIdentity<'a>>,
     pub(crate) source: Option<IpAddr>,
+    /// Ranges of which one holds the source, if that is unknown. Empty: it may be any address.
+    pub(crate) source_ranges: Vec<IpNet>,
     /// Whether the proxy is a waypoint. A waypoint checks the call on an internal listener, whose connections have no
     /// IP address of their own. So `ipBlocks` and `source.ip` match no client, but `remoteIpBlocks` and `remote.ip`
     /// work as usual.
@@ -53,6 +55,8 @@ impl ClientIdentity<'_> {
 pub(crate) struct HttpAccess<'a> {
     pub(crate) authority: Option<&'a str>,
     pub(crate) head: Option<&'a RequestHead>,
+    /// The method, if a route has rewritten the rest of the head.
+    pub(crate) kept_method: Option<&'a str>,
     pub(crate) token: TokenCheck<'a>,
     /// The release of the istiod that translates the policies.
     pub(crate) release: IstioRelease,
@@ -316,18 +320,24 @@ impl RuleEvaluation<'_> {
 
     /// Returns whether an attribute of the call has this value.
     fn value(&self, attribute: &Attribute, value: &str) -> MaybeMatch {
-        let AccessRequest { peer, source, at_waypoint, destination, sni, http } = self.request;
+        let AccessRequest { peer, source, source_ranges, at_waypoint, destination, sni, http } = self.request;
         let in_range = |ip: IpAddr| parse_range(value).is_some_and(|range| range.contains(&ip));
+        let of_source = || {
+            let is_apart = |range: IpNet| !source_ranges.iter().any(|own| own.contains(&range) || range.contains(own));
+            let is_excluded = || !source_ranges.is_empty() && parse_range(value).is_none_or(is_apart);
+            source.map(in_range).or_else(|| is_excluded().then_some(false))
+        };
         let of_peer = |matches: &dyn Fn(ClientIdentity<'_>) -> bool| Some(peer.is_some_and(matches));
         let http = http.as_ref();
         let head = http.and_then(|http| http.head);
+        let method = head.map(|head| &*head.method).or_else(|| http?.kept_method);
         match attribute {
             Attribute::SourceIp if *at_waypoint => Some(false),
-            Attribute::SourceIp => source.map(in_range),
+            Attribute::SourceIp => of_source(),
             // Without `X-Forwarded-For`, the proxy uses the connection's source address. With it, the match is unknown.
             Attribute::RemoteIp => {
                 let is_forwarded = |head: &RequestHead| head.header("x-forwarded-for").is_some();
-                source.filter(|_| http.is_none() || head.is_some_and(|head| !is_forwarded(head))).map(in_range)
+                of_source().filter(|_| http.is_none() || head.is_some_and(|head| !is_forwarded(head)))
             }
             Attribute::SourceNamespace | Attribute::SourcePrincipal if self.enforcer == Enforcer::Ztunnel => {
                 Some(self.matches_identity_in_ztunnel(attribute, value))
@@ -350,9 +360,9 @@ impl RuleEvaluation<'_> {
             }
             Attribute::Path => head.map(|head| matches_path(value, head.path_only())),
             Attribute::Method if http?.release.ignores_case_of_methods() => {
-                head.map(|head| matches_pattern(&value.to_ascii_uppercase(), &head.method.to_ascii_uppercase()))
+                method.map(|method| matches_pattern(&value.to_ascii_uppercase(), &method.to_ascii_uppercase()))
             }
-            Attribute::Method => head.map(|head| matches_pattern(value, &head.method)),
+            Attribute::Method => method.map(|method| matches_pattern(value, method)),
             // Proxies between the client and the destination set headers such as `x-request-id`, so their values are
             // unknown.
             Attribute::RequestHeader(name) if name.starts_with("x-") && is_set_by_proxies(name) => None,

@@ -52,8 +52,7 @@ impl RouteSummary {
     /// Summarizes routes. Without a chosen `destination`, all of theirs count.
     pub(crate) fn new(index: &Index, routes: &HostRoutes, destination: Option<&RouteDestination>) -> Self {
         let (kind, key) = routes.object();
-        let streams = routes.tcp.iter().chain(&routes.tls).flat_map(|route| &route.route);
-        let all = routes.http.iter().flat_map(|route| &route.route).chain(streams).filter(|_| destination.is_none());
+        let all = routes.destinations().take_while(|_| destination.is_none());
         let hosts = destination.into_iter().chain(all).take(MAX_BACKENDS).filter(|own| !own.host.is_empty());
         let mut backends: Vec<_> =
             hosts.map(|own| index.domain().resolve_short_name(&own.host, &key.namespace)).collect();

@@ -50,6 +50,12 @@ impl HostRoutes {
         own.into_iter().chain(self.sources.iter().map(|(kind, key)| (*kind, key)))
     }
 
+    /// Returns the destinations of all routes.
+    pub(crate) fn destinations(&self) -> impl Iterator<Item = &RouteDestination> {
+        let streams = self.tcp.iter().chain(&self.tls).flat_map(|route| &route.route);
+        self.http.iter().flat_map(|route| &route.route).chain(streams)
+    }
+
     /// Returns the first of these objects. Routes for a gateway have only one.
     pub(crate) fn object(&self) -> (Kind, &ObjectKey) {
         self.sources.first().map_or((Kind::VirtualService, &self.routes.key), |(kind, key)| (*kind, key))

@@ -195,6 +195,11 @@ impl Index {
         self.nodes.get(name)?.addresses.first().copied()
     }
 
+    /// Returns the addresses and the pod ranges of all nodes.
+    pub(crate) fn node_ranges(&self) -> impl Iterator<Item = ipnet::IpNet> {
+        self.nodes.values().flat_map(|node| node.addresses.iter().map(|ip| (*ip).into()).chain(node.pod_cidrs.clone()))
+    }
+
     /// Returns the minor version of the oldest kubelet whose version is known.
     pub fn oldest_kubelet(&self) -> Option<u16> {
         self.nodes.values().filter_map(|node| node.kubelet_minor).min()
@@ -383,6 +388,11 @@ impl Index {
 
     pub fn services_named(&self, host: &str) -> &[Arc<RegistryService>] {
         self.services.hosts.exact(host)
+    }
+
+    /// Returns whether a Service or ServiceEntry has this host, also as a wildcard.
+    pub fn is_registered(&self, host: &str) -> bool {
+        self.services.hosts.matching(host).next().is_some()
     }
 
     pub(crate) fn services_by_host(&self) -> &HostMap<RegistryService> {

@@ -90,6 +90,11 @@ impl RequestHead {
         matches!(self.header("content-type").and_then(rest), Some(None | Some('+' | ';')))
     }
 
+    /// Returns whether the path has the usual form of a gRPC method, such as `/shop.Cart/Add`.
+    pub(crate) fn has_grpc_path(&self) -> bool {
+        matches!(self.path.split('/').collect::<Vec<_>>()[..], ["", _, method] if method.starts_with(char::is_uppercase))
+    }
+
     /// Returns the protocol to which the client asks to switch (`Utility::isUpgrade`). Envoy removes the offer `h2c`.
     pub(crate) fn upgrade(&self) -> Option<Cow<'_, str>> {
         let is_asked = self.header("connection")?.split(',').any(|word| word.trim().eq_ignore_ascii_case("upgrade"));

@@ -154,8 +154,8 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "The Service has ready endpoints, but the client's proxy has ejected all of them after errors, so it answered 503."
         "Repair the errors that came first; to keep some endpoints in use, lower `outlierDetection.maxEjectionPercent` in the DestinationRule.",
     NoHealthyUpstream / BackendMissing:
-        "A route leads to a Service, port or subset that does not exist, so a proxy on the way rejected the call."
-        "Correct the destination of that route, or create the Service, port or subset." Delivered,
+        "A route leads to a Service, port or subset that does not exist or is hidden from the proxy, so a proxy on the way rejected the call."
+        "Correct the destination of that route, or create or export the Service, port or subset." Delivered,
     NoHealthyUpstream / WaypointNotReady:
         "The destination has a waypoint, but the waypoint has no ready pod, so the client's ztunnel closed the connection."
         "Check the pods of the waypoint that the label `istio.io/use-waypoint` names, and why they are not ready.",
@@ -327,6 +327,9 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
     GatewayHandshakeFailed / ClientCertificateMissing:
         "The server requires a client certificate, and the client had none that it accepts."
         "Give the client a certificate; for a server with ISTIO_MUTUAL, add a DestinationRule with ISTIO_MUTUAL and the server's host as `sni`.",
+    GatewayWrongProtocol / NotHttp:
+        "The gateway's server reads HTTP, but got TLS or another protocol, so the gateway answered 400."
+        "Call the port that has the client's protocol, or correct the `protocol` of the server or the `targetPort` of the gateway's Service; for the PROXY protocol, set `gatewayTopology.proxyProtocol`.",
     GatewayUnknownHost / HostNotServed:
         "No server on this port of the gateway has the request's Host, so the gateway answered 404."
         "Send a Host that the gateway serves, or add this one to a server and to a route.",

@@ -122,7 +122,7 @@ impl Reason {
             (Self::RouteTimeout, _) => "UT",
             (Self::CircuitBreakerOpen, _) => "UO",
             (Self::AnsweredByRoute, Some(C::FaultInjected)) => "FI",
-            (Self::NotHttpOnHttpPort, _) => "DPE",
+            (Self::NotHttpOnHttpPort, _) | (Self::GatewayWrongProtocol, Some(C::NotHttp)) => "DPE",
             _ => return None,
         })
     }

@@ -16,6 +16,7 @@ use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::request_authentication::{self, TokenCheck};
 use crate::mesh::xds::client_tls::HopEncryption;
 use crate::net::{Endpoint, HBONE_PORT, Name};
+use ipnet::IpNet;
 use std::fmt;
 use std::net::IpAddr;
 
@@ -73,6 +74,7 @@ pub(super) fn check<'a, T: Trace>(
         return AccessCheck { doubts, unknown_token, ..AccessCheck::default() };
     }
     let head = context.call.request.as_deref().filter(|_| !path.decisions.rewrites());
+    let kept_method = context.call.request.as_deref().map(|head| &*head.method);
     let token = match head {
         _ if !is_http => TokenCheck::None,
         Some(head) => request_authentication::check_tokens(authentications(), head),
@@ -86,10 +88,11 @@ pub(super) fn check<'a, T: Trace>(
     let request = AccessRequest {
         peer: find_peer(context, endpoint.encryption),
         source: find_source_ip(context, endpoint.address.ip),
+        source_ranges: find_source_ranges(context),
         at_waypoint: false,
         destination: Endpoint { ip: endpoint.address.ip.to_canonical(), port: endpoint.address.port },
         sni: find_server_name(path, endpoint.encryption, arrival),
-        http: is_http.then(|| HttpAccess { authority: host, head, token, release: scope.release() }),
+        http: is_http.then(|| HttpAccess { authority: host, head, kept_method, token, release: scope.release() }),
     };
     let allows_several = scope.control_plane().allows_several_providers;
     let custom = authorization::check_custom(context.index, mesh, &policies, &request, allows_several);
@@ -130,10 +133,17 @@ pub(super) fn check_at_gateway<'a>(
     let request = AccessRequest {
         peer: find_peer(context, call.encryption),
         source: find_source_ip(context, call.destination.ip),
+        source_ranges: find_source_ranges(context),
         at_waypoint: false,
         destination: call.destination,
         sni: call.sni.clone(),
-        http: call.is_http.then(|| HttpAccess { authority: call.sends.host(), head, token, release: scope.release() }),
+        http: call.is_http.then(|| HttpAccess {
+            authority: call.sends.host(),
+            head,
+            kept_method: None,
+            token,
+            release: scope.release(),
+        }),
     };
     let allows_several = scope.control_plane().allows_several_providers;
     let custom = authorization::check_custom(context.index, scope.mesh, &policies, &request, allows_several);
@@ -157,6 +167,7 @@ fn check_at_ztunnel<'a>(
         let request = AccessRequest {
             peer,
             source: find_source_ip(context, endpoint.address.ip),
+            source_ranges: find_source_ranges(context),
             at_waypoint: false,
             destination: Endpoint { ip: endpoint.address.ip.to_canonical(), port: endpoint.address.port },
             sni: Name::default(),
@@ -243,17 +254,29 @@ pub(super) fn find_peer<'a>(context: &CallContext<'a>, encryption: HopEncryption
 pub(super) fn find_source_ip(context: &CallContext<'_>, destination: IpAddr) -> Option<IpAddr> {
     match (&context.call.from, context.source) {
         // For a call to a node port, kube-proxy usually replaces the client's address with an address of the node.
-        _ if matches!(context.destination, AddressOwner::Node(_))
-            || context.is_through_load_balancer && context.passed.is_empty() =>
-        {
-            None
-        }
+        _ if matches!(context.destination, AddressOwner::Node(_)) || context.is_through_load_balancer => None,
         (CallSource::Ip(ip), _) => Some(ip.to_canonical()).filter(|ip| *ip != OUTSIDE_CLIENT),
         (CallSource::Pod(_), pod) => {
             let is_ipv4 = destination.to_canonical().is_ipv4();
             pod?.ips.iter().map(IpAddr::to_canonical).find(|ip| ip.is_ipv4() == is_ipv4)
         }
     }
+}
+
+/// Returns the ranges that hold the address of a pod's call after kube-proxy has perhaps replaced it with one of a node.
+///
+/// Some network plugins give a node's tunnel an address of the pods' pool that no object shows, so the pod's own range
+/// is wide.
+fn find_source_ranges(context: &CallContext<'_>) -> Vec<IpNet> {
+    let is_replaced = matches!(context.destination, AddressOwner::Node(_)) || context.is_through_load_balancer;
+    let Some(pod) = context.source.filter(|_| is_replaced && !context.passes_load_balancer()) else {
+        return Vec::new();
+    };
+    if context.index.node_address(&pod.node).is_none() {
+        return Vec::new();
+    }
+    let own = pod.ips.iter().filter_map(|ip| IpNet::new(*ip, if ip.is_ipv4() { 8 } else { 32 }).ok());
+    own.chain(context.index.node_ranges()).collect()
 }
 
 /// Returns the server name that the destination's proxy sees, or an empty name if there is none. On a port with the

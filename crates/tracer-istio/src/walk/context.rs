@@ -205,9 +205,17 @@ impl<'a> CallContext<'a> {
         {
             (context.destination, context.is_through_load_balancer) = (AddressOwner::Service(service), true);
             let text = format!("the load balancer of {} is assumed to forward TCP unchanged", service.display_name());
-            context.caveats.push(Caveat::Note(GapKind::Gateway, text));
+            let note = context.passes_load_balancer().then_some(Caveat::Note(GapKind::Gateway, text));
+            context.caveats.extend(note);
         }
         context
+    }
+
+    /// Returns whether the call really passes a load balancer. A pod's call to its address may stay in the cluster.
+    pub(super) fn passes_load_balancer(&self) -> bool {
+        let is_short_cut = matches!(self.destination, AddressOwner::Service(service)
+            if self.source.is_some() && self.index.is_forwarded_by_nodes(&service.key, self.to.ip));
+        self.is_through_load_balancer && !is_short_cut
     }
 
     /// Returns whether the simulation goes on behind a gateway. The record of an observed flow is about the connection

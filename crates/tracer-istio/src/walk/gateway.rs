@@ -9,19 +9,21 @@ mod forward;
 
 use super::context::{CallContext, HopEndpoint, SourceCapture, SourcePath, Trace};
 use super::hop::{self, SourceEnd};
-use super::left_out;
 use super::outcome::{
     ArrivalEnd, Call, CallSource, Caveat, ClientBytes, Component, DestinationArrival, GatewayPassage, MaybeKnown,
     Outcome, Outcomes, Step,
 };
+use super::{access, left_out};
 use crate::gap::GapKind;
 use crate::mesh::facts::{Pod, ServerTlsMode};
 use crate::mesh::gateway::ObjectField;
+use crate::mesh::gateway::calls::OUTSIDE_CLIENT;
 use crate::mesh::gateway::certificate::{Certificate, certificate_field, check_certificate};
 use crate::mesh::gateway::diagnosis::{self, Diagnosis};
 use crate::mesh::gateway::listener::{ChainFilter, FilterChain, PortListener};
 use crate::mesh::gateway::server::Server;
 use crate::mesh::proxy_scope::ProxyScope;
+use crate::mesh::request::RequestHead;
 use crate::mesh::xds::client_tls::HopEncryption;
 use crate::mesh::xds::routes::normalize_host;
 use crate::net::{Endpoint, Name};
@@ -52,6 +54,8 @@ struct GatewayProxy<'c, 'a> {
 struct GatewayPath<'a, T> {
     source: SourcePath<'a, T>,
     passage: GatewayPassage,
+    /// Whether a step has named the gateway's pod and port.
+    is_named: bool,
 }
 
 /// Returns the gateway at an endpoint, if the simulation goes on through it.
@@ -243,11 +247,12 @@ impl<'a> GatewayProxy<'_, 'a> {
 
     /// Returns what the gateway finds inside the TLS. Without a Host, a request is assumed to have its server name.
     fn decrypt(&self, chain: &FilterChain<'a>) -> ClientBytes {
-        let (ClientBytes::Tls { alpn, .. }, HopEncryption::AsSent) = (&self.arrived.sends, self.encryption) else {
+        if self.encryption != HopEncryption::AsSent {
             return self.arrived.sends.clone();
-        };
+        }
         let head = self.client.call.request.as_deref();
-        let http2 = alpn.iter().any(|own| *own == "h2") || head.is_some_and(|head| head.is_grpc());
+        // The version towards the backend follows from its port, so it matters only for gRPC.
+        let http2 = head.is_some_and(|head| head.is_grpc());
         match (head.and_then(|head| head.host_in_tls.clone()), &chain.filter) {
             (Some(host), _) => ClientBytes::Http { http2, host: MaybeKnown::Known(Some(host)) },
             (None, ChainFilter::Http(_)) => {
@@ -288,7 +293,7 @@ impl<'a> GatewayProxy<'_, 'a> {
     fn refuse_protocol<T: Trace>(&self, server: Server<'a>, what: &str, status: Option<u16>, out: &mut Outcomes) {
         self.run::<T>(Some(server), self.arrived.sends.clone(), out, |onward, mut path, out| {
             path.source.caveats.extend(doubts::doubt_load_balancer(self.client, self.has_tls()));
-            let end = SourceEnd::new(Reason::GatewayWrongProtocol, None, status);
+            let end = SourceEnd::new(Reason::GatewayWrongProtocol, status.map(|_| Cause::NotHttp), status);
             self.end(onward, path, end, what, server.field(".port.protocol", ".protocol"), out);
         });
     }
@@ -306,8 +311,14 @@ impl<'a> GatewayProxy<'_, 'a> {
         out: &mut Outcomes,
         simulate: impl for<'o> FnOnce(&CallContext<'o>, GatewayPath<'o, T>, &mut Outcomes),
     ) {
-        let call =
-            Call { from: CallSource::Pod(self.pod.key.clone()), to: self.address, sends, ..self.client.call.clone() };
+        let request = self.add_forwarded_headers(server);
+        let call = Call {
+            from: CallSource::Pod(self.pod.key.clone()),
+            to: self.address,
+            sends,
+            request,
+            ..self.client.call.clone()
+        };
         let passed: Vec<_> =
             self.client.passed.iter().copied().chain([(&**self.pod, self.address.port, &self.arrived.sends)]).collect();
         let destination = self.client.index.address_owner(self.address.ip, self.client.as_of);
@@ -318,6 +329,7 @@ impl<'a> GatewayProxy<'_, 'a> {
             destination,
             caveats: Vec::new(),
             passed: &passed,
+            is_through_load_balancer: false,
             ..*self.client
         };
         let mut source = SourcePath::new(&onward, call.sends.clone(), T::default(), SourceCapture::Gateway);
@@ -345,7 +357,19 @@ impl<'a> GatewayProxy<'_, 'a> {
             hop: None,
             security: crate::verdict::Security::Unknown,
         };
-        simulate(&onward, GatewayPath { source, passage }, out);
+        simulate(&onward, GatewayPath { source, passage, is_named: false }, out);
+    }
+
+    /// Returns the request with the headers that a gateway sets before it routes (`use_remote_address`).
+    fn add_forwarded_headers(&self, server: Option<Server<'a>>) -> Option<Arc<RequestHead>> {
+        let head = self.client.call.request.as_ref()?;
+        let Some(server) = server.filter(|server| server.reads_http()) else { return Some(Arc::clone(head)) };
+        let client = access::find_source_ip(self.client, self.address.ip).unwrap_or(OUTSIDE_CLIENT);
+        let scheme = if server.ends_tls() { "https" } else { "http" };
+        let kept = head.headers.iter().filter(|(name, _)| name != "x-forwarded-proto").cloned();
+        let added =
+            [("x-forwarded-for".into(), client.to_string().into()), ("x-forwarded-proto".into(), scheme.into())];
+        Some(Arc::new(RequestHead { headers: kept.chain(added).collect(), ..RequestHead::clone(head) }))
     }
 
     /// Adds the outcome in which the gateway ends the call because of `field`.
@@ -358,7 +382,7 @@ impl<'a> GatewayProxy<'_, 'a> {
         field: ObjectField,
         out: &mut Outcomes,
     ) {
-        path.source.trace.add_step(Component::SourceProxy, || self.describe(&path.passage, what), || &field);
+        path.source.trace.add_step(Component::SourceProxy, || self.describe(path.is_named, what), || &field);
         path.passage.decided_by = Some(field);
         self.join(&path.passage, out, |ends| hop::end_at_source(onward, path.source, end, ends));
     }
@@ -373,7 +397,7 @@ impl<'a> GatewayProxy<'_, 'a> {
         out: &mut Outcomes,
     ) {
         let because = || field.as_ref().map_or_else(|| detail.clone(), |field| format!("{field}: {detail}"));
-        path.source.trace.add_step(Component::SourceProxy, || self.describe(&path.passage, what), because);
+        path.source.trace.add_step(Component::SourceProxy, || self.describe(path.is_named, what), because);
         let (server, route) = (server.or(path.passage.server), route.or(path.passage.route));
         let passage = GatewayPassage { decided_by: field, detail: Some(detail), server, route, ..path.passage };
         self.join(&passage, out, |ends| {
@@ -382,12 +406,8 @@ impl<'a> GatewayProxy<'_, 'a> {
     }
 
     /// Puts the pod and the port before the text of a step, unless an earlier step has named them.
-    fn describe(&self, passage: &GatewayPassage, what: &str) -> String {
-        if passage.reads_http {
-            what.to_owned()
-        } else {
-            format!("{}, port {}: {what}", self.pod.key, self.address.port)
-        }
+    fn describe(&self, is_named: bool, what: &str) -> String {
+        if is_named { what.to_owned() } else { format!("{}, port {}: {what}", self.pod.key, self.address.port) }
     }
 
     /// Joins each outcome of the gateway's own call with the part up to the gateway.

@@ -159,7 +159,12 @@ pub(super) fn add_caveats<'a, T>(
     }
     let (port, cluster) = (endpoint.address.port, path.decisions.cluster.as_ref());
     let version = |version| find_version(context, path, endpoint, decision, version);
-    let may_be_grpc = || context.call.request.as_ref().is_none_or(|head| head.header("content-type").is_none());
+    // At a gateway, most clients of HTTP/2 are browsers.
+    let is_gateway = path.decisions.capture == SourceCapture::Gateway;
+    let may_be_grpc = || {
+        let head = context.call.request.as_ref();
+        head.is_none_or(|head| head.header("content-type").is_none() && (!is_gateway || head.has_grpc_path()))
+    };
     let expects_tls =
         cluster.is_some_and(|own| own.port.protocol == Protocol::Tls || own.service.mesh_external && port == 443);
     let expects_plaintext =

@@ -302,6 +302,11 @@ pub enum Component {
 }
 
 impl Outcome {
+    /// Returns whether a gateway ends the call itself.
+    pub fn ends_at_gateway(&self) -> bool {
+        self.gateways.last().is_some_and(|passage| passage.hop.is_none())
+    }
+
     /// Returns the component at which the call ends.
     pub fn ended_at(&self) -> Component {
         match (&self.path.hop, self.path.arrival) {

@@ -76,7 +76,7 @@ pub(super) fn simulate<'a, T: Trace>(
                 GapKind::Waypoint,
                 format!(
                     "waypoint {key} has no ready pod: ztunnel closes the connection if the waypoint's Gateway has an \
-                 address in its status, and bypasses the waypoint if not; Gateways are not among the facts"
+                 address in its status, and bypasses the waypoint if not"
                 ),
             ));
             let mut closed = path.clone();
@@ -374,13 +374,25 @@ impl<'a> WaypointProxy<'_, 'a> {
             (true, Some(head)) => {
                 let token = request_authentication::check_tokens(rules, head);
                 let release = scope.proxy.release();
-                (token, Some(HttpAccess { authority: path.sends.host(), head: Some(head), token, release }))
+                (
+                    token,
+                    Some(HttpAccess {
+                        authority: path.sends.host(),
+                        head: Some(head),
+                        kept_method: None,
+                        token,
+                        release,
+                    }),
+                )
             }
             (true, None) if client.call.circumstances.any_request => {
                 let with_rules = rules.find(|rule| !rule.rules.is_empty());
                 let token = with_rules.map_or(TokenCheck::None, |rule| TokenCheck::Unknown(&rule.key));
                 let release = scope.proxy.release();
-                (token, Some(HttpAccess { authority: path.sends.host(), head: None, token, release }))
+                (
+                    token,
+                    Some(HttpAccess { authority: path.sends.host(), head: None, kept_method: None, token, release }),
+                )
             }
             // For an observed flow, only the Host of the request is known. Without the method, path and other headers,
             // the policies cannot be evaluated, so each of them becomes a caveat.
@@ -396,6 +408,7 @@ impl<'a> WaypointProxy<'_, 'a> {
         let request = AccessRequest {
             peer: access::find_peer(client, HopEncryption::Hbone),
             source: access::find_source_ip(client, client.to.ip),
+            source_ranges: Vec::new(),
             at_waypoint: true,
             destination: client.to,
             sni: sni_of(&path.sends).filter(|_| reads_server_name).unwrap_or_default(),

@@ -386,7 +386,13 @@ fn covers_every_reason_and_cause() {
     let covered: BTreeSet<(Reason, Option<Cause>)> =
         ROWS.iter().map(|(reason, cause, _)| (*reason, *cause)).chain(TESTED_WITH_EVENTS).collect();
     // `walk` never returns the cause `ConfigurationTooNew`. `tests/flow/late_facts.rs` tests this cause.
-    for (reason, cause, _) in reason_rows().filter(|(_, cause, _)| *cause != Some(Cause::ConfigurationTooNew)) {
+    // The tests of `explain` cover the reasons and causes of gateways, and demand a case for each of them.
+    let is_here = |reason: Reason, cause: Option<Cause>| {
+        cause != Some(Cause::ConfigurationTooNew)
+            && cause < Some(Cause::GatewaySelectsNoPod)
+            && !reason.code().starts_with("gateway-")
+    };
+    for (reason, cause, _) in reason_rows().filter(|(reason, cause, _)| is_here(*reason, *cause)) {
         // `reason_rows` has a row without a cause for every reason, even if the reason never occurs alone. Any test of
         // the reason covers that row.
         let by_cause = cause.is_none() && covered.iter().any(|(own, _)| *own == reason);

@@ -35,7 +35,10 @@ pub(super) fn find_unsimulated(object: &Object) -> Vec<UnsimulatedField> {
 
 fn find_external_addresses(Service { spec, status, .. }: &Service) -> impl Iterator<Item = UnsimulatedField> {
     let written = spec.external_ips.iter().map(|ip| ("spec.externalIPs", ip));
-    let assigned = status.load_balancer.ingress.iter().map(|own| ("status.loadBalancer", &own.ip));
+    let assigned = status.load_balancer.ingress.iter().map(|own| match &*own.ip_mode {
+        "Proxy" => ("status.loadBalancer.ingress", &own.ip),
+        _ => ("status.loadBalancer", &own.ip),
+    });
     let ips = written.chain([("spec.loadBalancerIP", &spec.load_balancer_ip)]).chain(assigned);
     let ips = ips.filter_map(|(path, ip)| Some((path, ip.parse::<IpAddr>().ok()?.to_string())));
     let names = status.load_balancer.ingress.iter().filter(|own| !own.hostname.is_empty());

@@ -176,6 +176,7 @@ api_structs! {
     LoadBalancerIngress {
         ip: String,
         hostname: String,
+        ip_mode: String,
     }
     ServiceSpec {
         r#type: String,

@@ -139,7 +139,7 @@ const SERVICE: Fields = &[
     ),
     (3, "status", Message(&[(1, "loadBalancer", Message(&[(1, "ingress", List(&Message(LOAD_BALANCER_INGRESS)))]))])),
 ];
-const LOAD_BALANCER_INGRESS: Fields = &[(1, "ip", Text), (2, "hostname", Text)];
+const LOAD_BALANCER_INGRESS: Fields = &[(1, "ip", Text), (2, "hostname", Text), (3, "ipMode", Text)];
 const SERVICE_PORT: Fields = &[
     (1, "name", Text),
     (2, "protocol", Text),

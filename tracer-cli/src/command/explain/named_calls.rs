@@ -61,7 +61,7 @@ impl CallQuestion {
                 return question.to_gateway_calls(index, &clients[0].0, &to, host);
             }
             // A ServiceEntry shows that the name is meant to lead out of the cluster.
-            gaps.extend((is_served && index.services_named(host).is_empty()).then(|| {
+            gaps.extend((is_served && !index.is_registered(host)).then(|| {
                 let says =
                     format!("a gateway of this cluster has the host {host}, so the call may come back through it");
                 Gap::new(GapKind::Gateway, says).with_remedy("ask about that part without --from")

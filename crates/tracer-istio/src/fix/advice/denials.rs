@@ -89,6 +89,7 @@ impl<'a> DeniedCall<'a> {
             (ClientBytes::Http { host, .. }, Some(head)) if is_http => Some(HttpAccess {
                 authority: if let MaybeKnown::Known(host) = host { host.as_deref() } else { None },
                 head: Some(head),
+                kept_method: None,
                 token: check_tokens(guard.authentications.iter().copied(), head),
                 release: guard.scope.release(),
             }),

@@ -4,8 +4,9 @@ use super::{CaseTexts, denials, policies, routes};
 use crate::fix::context::FixContext;
 use crate::fix::gateway::{GatewayEdit, find_edit};
 use crate::fix::phrases::name_some;
+use crate::mesh::facts::Kind;
 use crate::verdict::{Cause, Class, Reason, reason_text};
-use crate::walk::outcome::{Component, GatewayPassage};
+use crate::walk::outcome::GatewayPassage;
 
 /// Describes a case from the last gateway's point of view (see `find_last_leg`). `cause` is that of the verdict.
 pub(super) fn describe_at_gateway(
@@ -20,13 +21,10 @@ pub(super) fn describe_at_gateway(
         let explanation = Some(format!("{}, and the backend accepts it.", route()?));
         return Some(CaseTexts { explanation, remedy: Some("Nothing.".to_owned()), ..CaseTexts::default() });
     }
-    if outcome.ended_at() == Component::Gateway && (outcome.reason, cause) != (Reason::NoHealthyUpstream, None) {
+    if outcome.ends_at_gateway() && (outcome.reason, cause) != (Reason::NoHealthyUpstream, None) {
         let explanation = describe_field(passage).map(|field| format!("{} {field}.", general.explanation));
-        return Some(CaseTexts {
-            explanation,
-            remedy: find_edit(context).map(|edit| describe_edit(&edit)),
-            ..CaseTexts::default()
-        });
+        let remedy = find_edit(context).map(|edit| describe_edit(&edit)).or_else(|| describe_denial(passage));
+        return Some(CaseTexts { explanation, remedy, ..CaseTexts::default() });
     }
     let texts = match (outcome.reason, cause) {
         (Reason::NoHealthyUpstream, None) => routes::describe_missing_endpoints(context),
@@ -56,4 +54,18 @@ fn describe_field(GatewayPassage { decided_by, detail, .. }: &GatewayPassage) ->
 fn describe_edit(GatewayEdit { instruction, published, is_narrow, .. }: &GatewayEdit) -> String {
     let no_patch = if *is_narrow { "" } else { " There is no patch, because that is more than this call needs." };
     format!("{instruction}, if the gateway should then serve {}.{no_patch}", name_some(published))
+}
+
+fn describe_denial(passage: &GatewayPassage) -> Option<String> {
+    let policy = passage.decided_by.as_ref().filter(|field| field.kind == Kind::AuthorizationPolicy)?;
+    Some(if policy.path.ends_with(']') {
+        "If the call is intended, narrow that rule, or send what it asks for.".to_owned()
+    } else {
+        format!(
+            "Send a token if the gateway's policies ask for one. Otherwise, if the call is intended, allow only its host \
+             and path in a policy for the gateway in the namespace {}; clients outside the mesh have no principal and no \
+             namespace.",
+            passage.pod.namespace
+        )
+    })
 }

@@ -108,6 +108,12 @@ pub(crate) fn explain_missing_host<'a>(
     let names_host = matching.iter().any(|server| rank_server(*server, Some(host)).is_some_and(|rank| rank > 0));
     let other = || find_skipped(scope, listener, host).or_else(|| find_unselected(scope, listener, port, Some(host)));
     let is_weak = |own: &Diagnosis| !names_host && matches!(own.cause, Cause::RouteMissing | Cause::RouteNotBound);
+    let has_routes = |server: Server<'a>| find_gateway_host(scope, &[server], host).is_some();
+    if let Some((server, omission)) =
+        listener.skipped.iter().find(|(server, _)| server.has_host(host) && has_routes(*server))
+    {
+        return explain_omission(scope, *server, omission, Some(host));
+    }
     match missing_route {
         Some(own) if is_weak(&own) => other().unwrap_or(own),
         Some(own) => own,
@@ -180,6 +186,16 @@ fn find_unselected<'a>(
     let candidates = index.istio_gateways().filter(|gateway| !gateway.selector.selects(&scope.proxy.labels));
     let servers = candidates.flat_map(Server::of_istio).filter(|server| is_called(server.port()));
     let mut servers: Vec<_> = servers.filter(|server| name.is_none_or(|name| server.has_host(name))).collect();
+    // A server with `*` has every name, so it is meant only if the name's routes say so, or if no other server exists.
+    let is_named_by_routes = |server: &Server<'a>, name: &str| {
+        let mut routes = index.routes_for_gateway_host(name).flat_map(|(_, routes)| routes.iter());
+        let key = server.gateway().1;
+        routes.any(|routes| list_gateways(scope, routes).contains(&(&key.namespace, &key.name)))
+    };
+    servers.retain(|server| {
+        let is_meant = |name| rank_server(*server, Some(name)) > Some(0) || is_named_by_routes(server, name);
+        listener.chains.is_empty() || name.is_none_or(is_meant)
+    });
     servers.sort_by_key(|server| (std::cmp::Reverse(rank_server(*server, name)), server.gateway().1));
     servers.into_iter().take(MAX_LISTED).find_map(|server| {
         let Server::Istio(gateway, _) = server else { return None };
@@ -293,6 +309,13 @@ pub(crate) fn explain_detachment<'a>(
             own("spec.rules"),
             "istiod ignores the route, because a rule is not supported".to_owned(),
         ),
+        None if routes.http.is_empty() && !scope.index.delegates_of(key).is_empty() && kind == Kind::VirtualService => {
+            let detail = format!(
+                "its delegates give no route: {} must exist, be exported to it, and have no hosts",
+                list(scope.index.delegates_of(key).iter())
+            );
+            (Cause::RouteMissing, own("spec.http[*].delegate"), detail)
+        }
         None => {
             let list = match (routes.is_gateway_api(), server.reads_http(), server.tls_mode()) {
                 (true, ..) => "spec.rules",

@@ -23,7 +23,7 @@ pub(super) struct GatewayRoutes {
     by_gateway: HashMap<ObjectKey, RoutesByObject>,
     /// Those with `tcp` or `tls` routes, which a gateway finds by their Gateway and not by a host.
     streams_by_gateway: HashMap<ObjectKey, RoutesByObject>,
-    /// No webhook checks the expressions of the Gateway API's routes.
+    /// Those with a regular expression that cannot be parsed.
     with_invalid_regex: RoutesByObject,
 }
 
@@ -50,6 +50,10 @@ impl GatewayRoutes {
                 }
             }
         }
+        let is_for_gateway = routes.gateways.iter().any(|name| *name != "mesh");
+        if !is_added || is_for_gateway && routes.http.iter().flat_map(|route| &route.matches).any(has_invalid_regex) {
+            set(&mut self.with_invalid_regex);
+        }
         if kind == Kind::VirtualService {
             return;
         }
@@ -60,9 +64,6 @@ impl GatewayRoutes {
             } else {
                 self.by_host.remove_sorted(host, routes, is_older);
             }
-        }
-        if !is_added || routes.http.iter().flat_map(|route| &route.matches).any(has_invalid_regex) {
-            set(&mut self.with_invalid_regex);
         }
     }
 }

@@ -84,6 +84,13 @@ impl Index {
         pods.any(|pod| pod.is_gateway() && service.selector.selects(&pod.labels)).then_some(service)
     }
 
+    /// Returns whether kube-proxy itself forwards a pod's call to this external address of a Service. It leaves only
+    /// the addresses with `ipMode: Proxy` to the load balancer.
+    pub(crate) fn is_forwarded_by_nodes(&self, service: &ObjectKey, ip: IpAddr) -> bool {
+        let mut fields = self.left_out_of(Kind::Service, service).into_iter().flat_map(|own| &own.unsimulated);
+        fields.any(|own| own.address() == Some(ip) && matches!(&*own.path, "status.loadBalancer" | "spec.externalIPs"))
+    }
+
     /// Returns the addresses at which a Service is reached from outside.
     pub fn load_balancer_addresses(&self, service: &ObjectKey) -> impl Iterator<Item = IpAddr> + use<'_> {
         self.left_out_of(Kind::Service, service)

@@ -61,6 +61,16 @@ impl Index {
         self.virtual_services.delegates.get(root).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns the routes of an object as a gateway gets them.
+    pub(crate) fn routes_of_object(&self, kind: Kind, key: &ObjectKey) -> Option<&HostRoutes> {
+        let table = &self.virtual_services;
+        let routes = match kind {
+            Kind::VirtualService => table.linked.get(key),
+            kind => table.of_gateways.converted.get(&(kind, key.clone())),
+        };
+        routes.map(AsRef::as_ref)
+    }
+
     /// Returns whether one of the parents of a Gateway API route has more routes than are simulated.
     pub fn is_route_past_limit(&self, kind: Kind, key: &ObjectKey) -> bool {
         let table = &self.virtual_services;

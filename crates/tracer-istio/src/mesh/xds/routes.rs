@@ -411,7 +411,10 @@ pub(crate) fn matches_request(matched: &HttpMatch, request: &HttpRequest<'_>) ->
     ];
     // A name with `@` stands for a claim of a token that the gateway has verified.
     let head_for = |name: &Name| head.filter(|head| !name.starts_with('@') || head.tokens.is_empty());
-    let headers = matched.headers.iter().map(|(name, value)| value.matches(head_for(name)?.header(name).as_deref()));
+    let headers = matched.headers.iter().map(|(name, value)| match name.as_str() {
+        "host" | ":authority" => value.matches(Some(request.authority?)),
+        _ => value.matches(head_for(name)?.header(name).as_deref()),
+    });
     let without_headers = matched.without_headers.iter().map(|(name, value)| lacks_header(name, value));
     let query = matched.query_params.iter().map(|(name, value)| value.matches(head?.query_param(name)));
     all_match(single.into_iter().flatten().chain(headers).chain(without_headers).chain(query))

@@ -82,7 +82,7 @@ pub(super) fn find_doubts<'a>(
     let mut invalid = scope.index.routes_with_invalid_regex();
     let invalid = invalid.find(|routes| servers.iter().any(|server| check_attachment(scope, *server, routes).is_ok()));
     let invalid = invalid.map(|routes| {
-        format!("{routes} has an invalid regular expression, so Envoy refuses all routes of this port and keeps its previous ones")
+        format!("{routes} has a regular expression that cannot be parsed; if Envoy gets an invalid one, it keeps all previous routes of the port")
     });
     [ingress, overlap, invalid].into_iter().flatten().map(Caveat::Unsimulated)
 }
@@ -90,5 +90,5 @@ pub(super) fn find_doubts<'a>(
 /// Returns a caveat for TLS that reaches a server for plaintext through a load balancer, which may have ended it.
 pub(super) fn doubt_load_balancer(context: &CallContext<'_>, has_tls: bool) -> Option<Caveat> {
     let text = "the load balancer may end the TLS before the gateway, which is not simulated";
-    (has_tls && context.is_through_load_balancer).then(|| Caveat::Unsimulated(text.to_owned()))
+    (has_tls && context.passes_load_balancer()).then(|| Caveat::Unsimulated(text.to_owned()))
 }

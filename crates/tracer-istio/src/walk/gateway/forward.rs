@@ -61,17 +61,18 @@ impl<'a> GatewayProxy<'_, 'a> {
         let host = path.source.sends.host().map(normalize_host).unwrap_or_default();
         let servers = if let ChainFilter::Http(servers) = &chain.filter { &servers[..] } else { &[] };
         let named = servers.iter().copied().find(|server| server.has_host(&host)).unwrap_or(server);
-        path.source.trace.add_step(
-            Component::SourceProxy,
-            || self.describe(&path.passage, what),
-            || named.field("", ""),
-        );
+        path.source.trace.add_step(Component::SourceProxy, || self.describe(false, what), || named.field("", ""));
+        path.is_named = true;
         (path.passage.reads_http, path.source.decisions.took_http_chain) = (is_http, is_http);
-        if let Some(end) = self.check_form(onward, &mut path).or_else(|| self.check_access(onward, server, &mut path)) {
-            return self.join(&path.passage, out, |ends| hop::end_at_source(onward, path.source, end, ends));
-        }
         match &chain.filter {
-            ChainFilter::Http(servers) => self.route_request(onward, servers, &host, path, out),
+            ChainFilter::Http(servers) => {
+                match self.check_form(onward, &mut path).or_else(|| self.check_access(onward, server, &mut path)) {
+                    Some(end) => {
+                        self.join(&path.passage, out, |ends| hop::end_at_source(onward, path.source, end, ends))
+                    }
+                    None => self.route_request(onward, servers, &host, path, out),
+                }
+            }
             ChainFilter::Stream(stream) => self.route_stream(onward, server, *stream, &path, out),
             ChainFilter::Unsimulated => {}
         }
@@ -79,7 +80,7 @@ impl<'a> GatewayProxy<'_, 'a> {
 
     /// Returns the end of a request that Envoy's codec refuses.
     fn check_form<'o, T: Trace>(&self, onward: &CallContext<'o>, path: &mut GatewayPath<'o, T>) -> Option<SourceEnd> {
-        let source = Some(&mut path.source).filter(|_| path.passage.reads_http)?;
+        let source = &mut path.source;
         if let Some(refusal) = mismatch::find_refusal_by(onward, onward.source, &source.sends) {
             refusal.add_step(Component::SourceProxy, &mut source.trace);
             let (reason, cause) = refusal.reason();
@@ -96,7 +97,7 @@ impl<'a> GatewayProxy<'_, 'a> {
         Some(end)
     }
 
-    /// G3: returns the end of a call that the gateway's policies refuse. Envoy checks them before it routes.
+    /// G3: returns the end of a call that the gateway's policies refuse. Envoy checks a request before it routes.
     fn check_access<'o, T: Trace>(
         &self,
         onward: &CallContext<'o>,
@@ -247,7 +248,7 @@ impl<'a> GatewayProxy<'_, 'a> {
             (Some(service), _) => {
                 let (kind, from) = (field.kind.name(), &routes.key.namespace);
                 let detail = format!(
-                    "no ReferenceGrant in {} lets a {kind} of {from} use the Service {service}",
+                    "no ReferenceGrant in {} lets the {kind}s of {from} use the Service {service}",
                     service.namespace
                 );
                 (500, Diagnosis::new(Cause::BackendNotGranted, field, detail))
@@ -258,6 +259,11 @@ impl<'a> GatewayProxy<'_, 'a> {
             ),
             (None, Some(cluster)) => {
                 let Some(diagnosis) = backend::explain_missing_address(scope, cluster) else {
+                    // On a TCP chain, Envoy looks for the cluster at once, and checks its policies at the first byte.
+                    if let Some(end) = (!is_http).then(|| self.check_access(onward, server, &mut path)).flatten() {
+                        return self
+                            .join(&path.passage, out, |ends| hop::end_at_source(onward, path.source, end, ends));
+                    }
                     path.passage.decided_by = Some(field);
                     return self.join(&path.passage, out, |ends| {
                         source::connect_to_cluster(onward, *scope, path.source, cluster, Reason::FromGateway, ends)
