@@ -2,6 +2,7 @@
 
 mod answers;
 mod fix;
+mod gateways;
 mod kubectl_simulator;
 mod names;
 mod network_policies;

@@ -210,10 +210,14 @@ fn merge(into: &mut Value, from: &Value, strategic: bool) {
 /// Applies one operation of a JSON patch.
 fn apply_operation(object: &mut Value, operation: &Value) {
     let path = operation["path"].as_str().expect("a path");
+    if let Some(kind @ ("test" | "replace")) = operation["op"].as_str() {
+        let value = object.pointer_mut(path).unwrap_or_else(|| panic!("nothing at {path}"));
+        assert!(kind == "replace" || *value == operation["value"], "{path}: {value}");
+        return *value = operation["value"].clone();
+    }
     let (parent, last) = path.rsplit_once('/').expect("a path begins with a slash");
     let parent = object.pointer_mut(parent).unwrap_or_else(|| panic!("nothing at {path}"));
     match (operation["op"].as_str(), parent) {
-        (Some("test"), Value::Object(fields)) => assert_eq!(fields.get(last), Some(&operation["value"]), "{path}"),
         (Some("add"), Value::Object(fields)) => drop(fields.insert(last.to_owned(), operation["value"].clone())),
         (Some("remove"), Value::Object(fields)) => drop(fields.remove(last).expect("the field exists")),
         (Some("add"), Value::Array(items)) if last == "-" => items.push(operation["value"].clone()),
