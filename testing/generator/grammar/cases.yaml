@@ -13,7 +13,7 @@ sites:
 - {id: blog, host: blog.example.org, wildcard: "*.example.org"}
 
 # Usually each site has its own host. Sometimes two teams configure the same one.
-some-sites: [{$pick: [2, 4], $from: $sites}, {25%: {$one: $sites}}]
+some-sites: [{$pick: [2, 4], $from: $sites}, {40%: {$one: $sites}}]
 
 web: {name: web, namespace: gen-shop, http: 80, subsets: [v1, v2]}
 api: {name: api, namespace: gen-pay, http: 8080, subsets: [v1]}
@@ -35,6 +35,11 @@ backend-policies:
     kind: PeerAuthentication
     metadata: {name: default, namespace: $namespace}
     spec: {mtls: {mode: {$one: [STRICT, STRICT, PERMISSIVE]}}}
+- 10%:
+    apiVersion: security.istio.io/v1
+    kind: PeerAuthentication
+    metadata: {name: web, namespace: gen-shop}
+    spec: {selector: {matchLabels: {app: web}}, portLevelMtls: {"8080": {mode: {$one: [STRICT, PERMISSIVE, DISABLE]}}}}
 - 25%:
     $let: [{backend: {$one: [$web, $api]}}]
     $in:
@@ -45,7 +50,7 @@ backend-policies:
         selector: {60%: {matchLabels: {app: $backend.name}}}
         rules:
         - from: [{source: {$one: [{principals: [$principal]}, {principals: [$principal]}, {namespaces: [gen-edge, gen-shop]}]}}]
-          to: {25%: [{operation: {methods: [GET]}}]}
+          to: {40%: [{operation: {$one: [{methods: [GET]}, {notPaths: [/v2*, /admin]}, {ports: ["8080", "9000"]}, {hosts: ["*.example.com", "*.cluster.local"]}]}}]}
 
 # The action and the rules of a policy at a gateway.
 gateway-policy:
@@ -60,12 +65,44 @@ gateway-policy:
     - {action: ALLOW, rules: [{to: [{operation: {hosts: ["*.example.com"]}}]}, {to: [{operation: {ports: ["9000", "9443"]}}]}]}
     - {action: ALLOW, rules: [{to: [{operation: {ports: {$pick: [3, 5], $from: ["80", "8080", "443", "8443", "9000", "9443"]}}}]}]}
     - {action: ALLOW, rules: [{}]}
+    - {action: ALLOW, rules: [{when: [{key: "request.headers[x-user]", notValues: [guest]}]}]}
+    - {action: DENY, rules: [{from: [{source: {notRequestPrincipals: ["*"]}}], to: [{operation: {paths: ["/api/*"], ports: ["80", "8080"]}}]}]}
+
+# Objects in the namespace of the ingress gateways. A rule there has priority over that of the Service's namespace.
+edge-objects:
+- {70%: $partner-entry}
+- 12%:
+    apiVersion: networking.istio.io/v1
+    kind: DestinationRule
+    metadata: {name: edge, namespace: gen-edge}
+    spec:
+      host: {$one: [web.gen-shop.svc.cluster.local, "*.gen-shop.svc.cluster.local", "*.gen-pay.svc.cluster.local"]}
+      exportTo: {50%: ["."]}
+      trafficPolicy: {$one: [{loadBalancer: {simple: ROUND_ROBIN}}, {tls: {mode: ISTIO_MUTUAL}}]}
+      subsets: {60%: [{name: v1, labels: {version: v2}}]}
+- 8%:
+    apiVersion: networking.istio.io/v1
+    kind: Sidecar
+    metadata: {name: default, namespace: gen-edge}
+    spec: {egress: [{hosts: [./*, gen-out/*]}], outboundTrafficPolicy: {mode: REGISTRY_ONLY}}
+
+# An outside host that the ingress gateways can route to.
+partner-entry:
+  apiVersion: networking.istio.io/v1
+  kind: ServiceEntry
+  metadata: {name: partner, namespace: gen-edge}
+  spec:
+    hosts: [api.partner.example]
+    exportTo: [gen-edge, gen-shop]
+    ports: [{name: http, number: 80, protocol: HTTP}]
+    resolution: STATIC
+    endpoints: [{address: "@pod:gen-out/partner@"}]
 
 request:
   $if: {3%: true}
   $then: {path: /slow, headers: {x-delay: 700ms}}
   $else:
-    path: {$one: [/, /, /cart, /cart/items, /cartoon, /Cart, /api/v1/orders, /api/v2, /admin, /old, "/cart?debug=1"]}
+    path: {$one: [/, /, /cart, /cart/items, /cartoon, /Cart, /api/v1/orders, /api/v2, /admin, /old, "/cart?debug=1", {$one: [/cart/, /cart/../admin, //admin, /%61dmin, /api]}]}
     method: {15%: POST}
     headers: {$one: [null, null, null, null, null, {x-user: beta}, {x-user: guest}]}
 
@@ -89,7 +126,7 @@ visit:
   $let:
   - other: {$one: $sites}
   - name: {$if: {88%: true}, $then: $site.host, $else: {$one: [$other.host, www.example.com, example.com, unknown.example]}}
-  - host: {$one: [$name, $name, $name, $name, $name, $name, $name, $name, $name, "${name}:${port}"]}
+  - host: {$if: {86%: true}, $then: $name, $else: {$one: ["${name}:${port}", "${name}:${port}", "${name}:8888", Shop.Example.com]}}
   - target: {kind: Call, from: gen-out/visitor, to: $entry-address, send: $send}
   $in:
     $switch: $send
@@ -119,6 +156,7 @@ sidecars:
   $let: [{principal: cluster.local/ns/gen-shop/sa/cart}, {namespace: gen-shop}]
   $in:
   - $backend-policies
+  - $edge-objects
   - $each: {$pick: [2, 3], $from: [$web, $api, $legacy]}
     $as: called
     $do:

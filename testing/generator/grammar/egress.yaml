@@ -14,6 +14,15 @@ egress:
       - {rules: [{from: [{source: {principals: [cluster.local/ns/gen-shop/sa/cart]}}], to: [{operation: {methods: [GET]}}]}]}
       - {action: DENY, rules: [{to: [{operation: {paths: ["/admin*"], ports: ["8080", "8443"]}}]}]}
       - {action: DENY, rules: [{when: [{key: connection.sni, values: [files.partner.example]}]}]}
+- 30%:
+    apiVersion: networking.istio.io/v1
+    kind: Sidecar
+    metadata: {name: cart, namespace: gen-shop}
+    spec:
+      workloadSelector: {labels: {app: cart}}
+      outboundTrafficPolicy: {mode: REGISTRY_ONLY}
+      # The marker of `world.yaml` is in gen-out.
+      egress: [{hosts: [./*, gen-out/*, {85%: gen-egress/*}]}]
 
 egress-host: egress.gen-egress.svc.cluster.local
 
@@ -24,6 +33,7 @@ egress-site:
       $one:
       - {send: http, dialled: 80, at: 80, out: 80, protocol: HTTP}
       - {send: http, dialled: 80, at: 80, out: 443, protocol: HTTP}
+      - {send: http, dialled: 80, at: {$one: [80, 443]}, out: {$one: [80, 443]}, protocol: HTTPS, tls: {mode: ISTIO_MUTUAL}}
       - {send: http, dialled: 80, at: {$one: [80, 443]}, out: {$one: [80, 443]}, protocol: HTTPS, tls: {mode: ISTIO_MUTUAL}}
       - {send: tls, dialled: 443, at: 443, out: 443, protocol: TLS, tls: {mode: PASSTHROUGH}}
   - namespace: {$one: [gen-shop, gen-egress]}

@@ -8,6 +8,7 @@ gateway-api:
   $in:
   - {$each: $some-sites, $as: site, $do: $api-site}
   - $backend-policies
+  - $edge-objects
   - 25%:
       apiVersion: security.istio.io/v1
       kind: AuthorizationPolicy
@@ -25,10 +26,10 @@ gateway-api:
 
 api-site:
   $let:
-  - style: {$one: [http, http, http, http, https, https, both, both, grpc, passthrough, tcp]}
-  - backend: {$switch: $style, $cases: {passthrough: $full-backend, tcp: $full-backend, grpc: $full-backend, else: $http-backend}}
+  - style: {$one: [http, http, http, http, https, https, both, both, grpc, passthrough, tcp, {$one: [terminated, http]}]}
+  - backend: {$switch: $style, $cases: {passthrough: $full-backend, terminated: $full-backend, tcp: $full-backend, grpc: $full-backend, else: $http-backend}}
   - namespace: {$one: [$backend.namespace, $backend.namespace, gen-edge]}
-  - kind: {$switch: $style, $cases: {grpc: GRPCRoute, passthrough: TLSRoute, tcp: TCPRoute, else: HTTPRoute}}
+  - kind: {$switch: $style, $cases: {grpc: GRPCRoute, passthrough: TLSRoute, terminated: {$one: [TCPRoute, TLSRoute]}, tcp: TCPRoute, else: HTTPRoute}}
   - name: {$one: [{id: $site.id, host: $site.host}, {id: $site.id, host: $site.host}, {id: any}, {$switch: $site.id, $cases: {pay: {id: all-shop, host: $site.wildcard}, else: {id: "all-${site.id}", host: $site.wildcard}}}]}
   - secret: {$one: [{name: site-cert}, {name: site-cert}, {name: other-cert, namespace: gen-edge}, {name: shop-cert, namespace: gen-shop}]}
   - http: {name: "http-${name.id}", port: 80, protocol: HTTP, hostname: $name.host, send: http}
@@ -44,6 +45,7 @@ api-site:
         - $merge:
           - {protocol: TLS, hostname: $name.host, send: tls, tls: {mode: Passthrough}}
           - {$one: [{name: "tls-${name.id}", port: 9443}, {name: "tls-443-${name.id}", port: 443}]}
+        terminated: [{name: "end-${name.id}", port: 9443, protocol: TLS, hostname: $name.host, send: tls, tls: {mode: Terminate, certificateRefs: [{name: site-cert}]}}]
         tcp: [{name: tcp, port: 9000, protocol: TCP, send: tcp}]
   - first: {$one: $listeners}
   $in:
@@ -69,6 +71,7 @@ api-site:
       - $merge:
         - {name: $gateway, namespace: {$switch: $namespace, $cases: {gen-edge: {30%: gen-edge}, else: gen-edge}}}
         - {$one: [null, null, null, {sectionName: $first.name}, {sectionName: $first.name}, {port: $first.port}]}
+      - {10%: {name: retired, namespace: gen-edge}}
       hostnames:
         $switch: $kind
         $cases:
@@ -82,7 +85,7 @@ api-site:
           GRPCRoute:
           - matches: {60%: [{method: {service: shop.Cart, method: {50%: Add}}}]}
             backendRefs: {$let: [{number: 7070}], $in: [$backend-ref]}
-          TLSRoute: [{backendRefs: {$let: [{number: 443}], $in: [$backend-ref]}}]
+          TLSRoute: [{backendRefs: {$let: [{number: {$switch: $style, $cases: {terminated: 9000, else: 443}}}], $in: [$backend-ref]}}]
           TCPRoute: [{backendRefs: {$let: [{number: 9000}], $in: [$backend-ref]}}]
   - $switch: $namespace
     $cases:
@@ -140,7 +143,13 @@ api-rules:
         - {backendRefs: [$backend-ref], filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplaceFullPath, replaceFullPath: /v2}}}]}
         - {backendRefs: [$backend-ref], filters: [{type: RequestHeaderModifier, requestHeaderModifier: {add: [{name: x-site, value: $site.id}]}}]}
         - {backendRefs: [{name: idle, port: 80, weight: 0}, $backend-ref]}
+        - {backendRefs: [$backend-ref], filters: [{type: URLRewrite, urlRewrite: {hostname: inner.example.net}}]}
+        - {backendRefs: [{group: networking.istio.io, kind: Hostname, name: api.partner.example, port: 80}]}
         - {filters: [{type: RequestRedirect, requestRedirect: {scheme: https, statusCode: {50%: 301}}}]}
+  - 15%:
+      matches: [{path: {type: PathPrefix, value: /api}}]
+      filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /}}}]
+      backendRefs: [$backend-ref]
   - {60%: {matches: [{path: {type: PathPrefix, value: /}}], backendRefs: [$backend-ref]}}
 
 api-match:

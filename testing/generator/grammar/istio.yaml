@@ -5,6 +5,7 @@ istio-ingress:
   $in:
   - {$each: $some-sites, $as: site, $do: $istio-site}
   - $backend-policies
+  - $edge-objects
   - 25%:
       apiVersion: security.istio.io/v1
       kind: AuthorizationPolicy
@@ -39,6 +40,7 @@ istio-site:
         passthrough: [{port: $tls-port, protocol: {$one: [TLS, HTTPS]}, send: tls, tls: {mode: PASSTHROUGH}}]
         terminated: [{port: $tls-port, protocol: TLS, send: tls, tls: {mode: SIMPLE, credentialName: $secret}}]
         tcp: [{port: 9000, protocol: TCP, send: tcp}]
+  - server-name: {$one: [$site.host, $site.host, $site.host, $site.wildcard]}
   - first: {$one: $servers}
   - port: $first.port
   - delegate: {$switch: $style, $cases: {http: {25%: "${word}-inner"}, both: {25%: "${word}-inner"}}}
@@ -54,12 +56,12 @@ istio-site:
     metadata: {name: "${word}-${site.id}", namespace: $namespace}
     spec:
       $merge:
-      - hosts: {$switch: $style, $cases: {passthrough: [$site.host], else: $route-hosts}}
+      - hosts: {$switch: $style, $cases: {passthrough: [$server-name], else: $route-hosts}}
         gateways: [$reference, {10%: {$switch: $style, $cases: {http: gen-edge/shared}}}]
         exportTo: {15%: {$one: [["*"], [gen-edge], [gen-edge, gen-egress]]}}
       - $switch: $style
         $cases:
-          passthrough: {tls: [{match: [{sniHosts: [$site.host], port: {50%: $port}}], route: [{destination: {$let: [{number: 443}], $in: $destination}}]}]}
+          passthrough: {tls: [{match: [{sniHosts: [$server-name], port: {50%: $port}}], route: [{destination: {$let: [{number: 443}], $in: $destination}}]}]}
           terminated: {tcp: [{match: {50%: [{port: $port}]}, route: [{destination: {$let: [{number: 9000}], $in: $destination}}]}]}
           tcp: {tcp: [{match: {60%: [{port: $port}]}, route: [{destination: {$let: [{number: 9000}], $in: $destination}}]}]}
           grpc: {http: [{match: {50%: [{uri: {prefix: /shop.Cart/}}]}, route: [{destination: {$let: [{number: 7070}], $in: $destination}}]}]}
@@ -107,10 +109,11 @@ subsets:
   kind: DestinationRule
   metadata: {name: $backend.name, namespace: $backend.namespace}
   spec:
-    host: {$one: [$backend.name, $backend-host]}
-    exportTo: {10%: ["*"]}
-    trafficPolicy: {15%: {tls: {mode: {$switch: $backend.name, $cases: {legacy: DISABLE, else: ISTIO_MUTUAL}}}}}
-    subsets: {$each: $backend.subsets, $as: version, $do: {name: $version, labels: {version: $version}}}
+    $merge:
+    - {15%: {$one: [{exportTo: ["*"]}, {exportTo: ["*"]}, {workloadSelector: {matchLabels: {app: cart}}}]}}
+    - host: {$one: [$backend.name, $backend-host]}
+      trafficPolicy: {15%: {tls: {mode: {$switch: $backend.name, $cases: {legacy: DISABLE, else: ISTIO_MUTUAL}}}}}
+      subsets: {$each: $backend.subsets, $as: version, $do: {name: $version, labels: {version: $version}}}
 
 http-destinations:
   $let: [{number: $backend.http}]
@@ -129,9 +132,12 @@ http-routes:
       - {route: $http-destinations}
       - {route: $http-destinations}
       - {route: $http-destinations, rewrite: {uri: /v2}}
+      - {route: $http-destinations, headers: {request: {set: {x-site: gateway}}}, mirror: {10%: {host: idle.gen-shop.svc.cluster.local}}}
       - {route: $http-destinations, timeout: 5s, retries: {50%: {attempts: 2}}}
       - {route: [{destination: {host: api.gen-pay.svc.cluster.local}}]}
       - {route: [{destination: {host: legacy.gen-out.svc.cluster.local, port: {number: 80}}}]}
+      - {route: $http-destinations, rewrite: {authority: inner.example.net}}
+      - {route: [{destination: {host: api.partner.example}}]}
       - {redirect: {uri: /new, redirectCode: {40%: {$one: [302, 308]}}}}
       - {directResponse: {status: {$one: [200, 403, 404, 503]}, body: {50%: {string: closed}}}}
 - {85%: {route: $http-destinations}}
@@ -151,4 +157,7 @@ http-match:
   - {queryParams: {debug: {exact: "1"}}}
   - {port: {$one: [$port, 80, 443, 8080]}, uri: {50%: {prefix: /api}}}
   - {gateways: [{$one: [gen-edge/shared, mesh]}], uri: {prefix: /a}}
+  - {scheme: {exact: {$one: [http, https]}}, uri: {prefix: /cart}}
+  - {sourceLabels: {app: {$one: [ingress, cart]}}, uri: {prefix: /api}}
+  - {sourceNamespace: {$one: [gen-edge, gen-shop]}, uri: {prefix: /cart}}
   - {authority: {prefix: shop}, uri: {prefix: /cart}}

@@ -16,6 +16,13 @@
   in: Gateway
   at: /spec/servers/*
   to: {$pick: [2, 2], $from: [$old, {port: {number: $old.port.number, name: raw, protocol: TCP}, hosts: ["*"]}]}
+- name: one-server-name-for-two-namespaces
+  in: Gateway
+  at: /spec/servers/*
+  to:
+    $if: $old.tls.credentialName
+    $then: {$each: [gen-shop, gen-pay], $as: team, $do: {port: {$merge: [$old.port, {name: $team}]}, hosts: ["${team}/*.example.com"], tls: $old.tls}}
+    $else: $old
 - {name: redirect-on-every-server, in: Gateway, at: "/spec/servers/*/tls/httpsRedirect?", to: true}
 - {name: route-without-gateways, in: VirtualService, at: /spec/gateways, to: {$one: [null, [mesh]]}}
 - {name: route-names-other-gateway, in: VirtualService, at: /spec/gateways/*, to: {$one: [shared, gen-edge/entry, istio-system/shared]}}

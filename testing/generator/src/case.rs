@@ -15,6 +15,8 @@ const MISTAKE_PERCENT: usize = 50;
 /// A call, with the fields of a question of `explain --batch`.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Call {
+    /// Empty in a question that has only a URL.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub from: String,
     pub to: String,
     pub send: String,

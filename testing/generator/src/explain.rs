@@ -27,6 +27,9 @@ pub struct Explainer<'a> {
 impl Explainer<'_> {
     /// Returns the grade of each call.
     pub fn grade_case(&self, case: &RecordedCase) -> Result<Vec<Grade>> {
+        if case.calls.is_empty() {
+            return Ok(Vec::new());
+        }
         let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
         let (facts, batch) = (folder.path().join("cluster.json"), folder.path().join("calls.jsonl"));
         let objects: Vec<_> = self.world.iter().chain(&case.objects).collect();
@@ -58,7 +61,11 @@ impl Explainer<'_> {
         let args = write_arguments(call);
         let quoted: Vec<_> = args.iter().map(|arg| format!("'{arg}'")).collect();
         fs::write(folder.join("args"), format!("explain {}\n", quoted.join(" ")))?;
-        fs::write(folder.join("truth.txt"), format!("{}\nreal: {truth}\nmesh-tracer: {remark}\n", case.origin))?;
+        let rejected = if case.has_rejected_update { "; Envoy rejected an update" } else { "" };
+        fs::write(
+            folder.join("truth.txt"),
+            format!("{}\nreal: {truth}{rejected}\nmesh-tracer: {remark}\n", case.origin),
+        )?;
         let mut explain = Command::new(std::path::absolute(&self.program)?);
         let answer = shell::read_output(explain.arg("explain").args(args).current_dir(folder));
         Ok(fs::write(folder.join("answer.txt"), answer.unwrap_or_else(|error| format!("{error:#}\n")))?)

@@ -21,13 +21,14 @@ const WRONG_PROTOCOL: &str = "gateway-wrong-protocol";
 const NO_UPSTREAM: &str = "no-healthy-upstream";
 
 /// The signs in an access log that a proxy ended a call, and the reasons that describe each. A sign is a response flag,
-/// or the start of the details. The first row that fits decides.
-const ENDINGS: [(&[ProxyRole], &str, &[&str]); 13] = [
+/// a cluster, or the start of the details. The first row that fits decides.
+const ENDINGS: [(&[ProxyRole], &str, &[&str]); 14] = [
     (&[Gateway, DestinationProxy], "rbac_access_denied", &["authorization-denied"]),
     (&[Gateway], "filter_chain_not_found", &[HANDSHAKE, WRONG_PROTOCOL]),
     (&[DestinationProxy], "filter_chain_not_found", &["plaintext-to-strict", "tls-without-mesh-certificate"]),
     (&[Gateway], "route_not_found", &["gateway-unknown-host", "no-route"]),
     (&[SourceProxy], "route_not_found", &["no-route"]),
+    (&[SourceProxy], "BlackHoleCluster", &["blackhole"]),
     (&[SourceProxy, Gateway], "NC", &[NO_UPSTREAM]),
     (&[SourceProxy, Gateway], "UH", &[NO_UPSTREAM]),
     (&[SourceProxy, Gateway], "direct_response", &["answered-by-route"]),
@@ -54,20 +55,31 @@ pub fn find_ending<'t>(call: &Call, truth: &'t Truth) -> Option<Ending<'t>> {
         return if call.send == "grpc" && signature.contains("HTTP/1") { unlogged(&["grpc-over-http1"]) } else { None };
     }
     for line in truth.log.iter().rev() {
-        let has_sign = |sign| line.has_flag(sign) || line.details.as_ref().is_some_and(|text| text.starts_with(sign));
+        let has_sign = |sign| {
+            line.has_flag(sign)
+                || [&line.details, &line.cluster].into_iter().flatten().any(|text| text.starts_with(sign))
+        };
         if let Some((_, sign, reasons)) =
             ENDINGS.iter().find(|(roles, sign, _)| roles.contains(&line.role) && has_sign(*sign))
         {
             let mut reasons = reasons.to_vec();
-            // For an invalid backend, the Gateway API prescribes 500. No generated route has this status.
-            if *sign == "direct_response" && line.status == 500 {
-                reasons = vec![NO_UPSTREAM];
+            // For a rule without a valid backend, the Gateway API prescribes 500. REGISTRY_ONLY answers 502. No generated route
+            // has either status.
+            match (*sign, line.status) {
+                ("direct_response", 500) => reasons.push(NO_UPSTREAM),
+                ("direct_response", 502) => reasons = vec!["no-virtual-host"],
+                // A sidecar may have added TLS. Otherwise the gateway got what the client sent.
+                ("filter_chain_not_found", _) if truth.log[0].role == Gateway => {
+                    reasons = vec![if call.send == "tls" { HANDSHAKE } else { WRONG_PROTOCOL }];
+                }
+                _ => {}
             }
             return Some(Ending { reasons, line: Some(line) });
         }
     }
     let last = truth.log.last();
-    let failure = last.and_then(|line| line.details.as_deref()).unwrap_or_default();
+    // For TCP, the log has no details. Every application of the lab listens, so only a gateway refuses connections.
+    let is_refused = last.and_then(|line| line.details.as_ref()).is_none_or(|details| details.contains("refused"));
     match last {
         None if truth.got == "refused" => unlogged(&["gateway-not-listening"]),
         None if truth.got == "timeout" => unlogged(&[]),
@@ -76,7 +88,9 @@ pub fn find_ending<'t>(call: &Call, truth: &'t Truth) -> Option<Ending<'t>> {
         Some(line) if line.role == Gateway && line.upstream.is_none() => {
             Some(Ending { reasons: vec![HANDSHAKE, WRONG_PROTOCOL], line: last })
         }
-        Some(line) if line.role == SourceProxy && failure.contains("refused") => unlogged(&["gateway-not-listening"]),
+        Some(line) if line.role == SourceProxy && line.has_flag("UF") && is_refused => {
+            unlogged(&["gateway-not-listening"])
+        }
         Some(_) => unlogged(&[]),
     }
 }
@@ -110,7 +124,7 @@ fn compare_outcome(call: &Call, truth: &Truth, outcome: &Value) -> Result<(), St
     match find_ending(call, truth) {
         // No configuration predicts how long an application takes.
         Some(ending) if ending.reasons == ["route-timeout"] => {
-            require(!is_rejected, || format!("rejected as {reason}"))?
+            require(!is_rejected, || format!("rejected as {reason}"))?;
         }
         Some(ending) => {
             require(is_rejected, || format!("delivered as {reason}"))?;
@@ -183,4 +197,69 @@ fn compare_gateways(truth: &Truth, passages: &[Value]) -> Result<(), String> {
     let is_logged = |passage: &Value| truth.gateway_lines().any(|line| passage["pod"] == line.pod);
     let unlogged = passages.iter().find(|passage| !passage["hop"].is_null() && !is_logged(passage));
     unlogged.map_or(Ok(()), |passage| Err(format!("is forwarded by {}", passage["pod"])))
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::case::replace_value;
+
+    /// Returns a call that the gateway answered with 404, or else delivered.
+    pub(crate) fn make_call(send: &str, is_delivered: bool) -> (Call, Truth) {
+        let truth = if is_delivered {
+            json!({ "got": "answer", "status": 200, "signature": "shop/web HTTP/1.1", "log": [{ "role": "gateway",
+                "pod": "edge/gw", "port": 8080, "status": 200, "cluster": "web", "upstream": "10.0.0.1:80" }] })
+        } else {
+            json!({ "got": "answer", "status": 404, "log": [{ "role": "gateway",
+                "pod": "edge/gw", "port": 8080, "status": 404, "flags": "NR", "details": "route_not_found" }] })
+        };
+        serde_json::from_value(json!([{ "from": "out/visitor", "to": "10.0.0.2:80", "send": send }, truth])).unwrap()
+    }
+
+    fn make_answer(is_delivered: bool) -> Value {
+        if is_delivered {
+            json!({ "class": "mesh-routed", "reason": "to-gateway", "gateways": [{ "pod": "edge/gw", "port": 8080,
+                "hop": { "cluster": "web", "to": [{ "address": "10.0.0.1:80", "pod": "shop/web" }] } }] })
+        } else {
+            json!({ "class": "rejected", "reason": "no-route", "ended_at": "gateway",
+                "reply": { "status": 404, "flag": "NR" }, "gateways": [{ "pod": "edge/gw", "port": 8080 }] })
+        }
+    }
+
+    #[test]
+    fn each_wrong_detail_is_a_disagreement() {
+        for (is_delivered, pointer, wrong) in [
+            (true, "/class", json!("rejected")),
+            (true, "/gateways", Value::Null),
+            (true, "/gateways/0/port", json!(80)),
+            (true, "/gateways/0/hop/cluster", json!("other")),
+            (true, "/gateways/0/hop/to/0/address", json!("10.0.0.1:81")),
+            (true, "/gateways/0/hop/to/0/pod", json!("shop/other")),
+            (false, "/class", json!("mesh-routed")),
+            (false, "/reason", json!("no-healthy-upstream")),
+            (false, "/ended_at", json!("source-proxy")),
+            (false, "/reply", Value::Null),
+            (false, "/reply/status", json!(503)),
+            (false, "/reply/flag", json!("NC")),
+            (false, "/reply/flag", Value::Null),
+            (false, "/gateways/0/hop", json!({ "to": [{ "address": "10.0.0.1:80" }] })),
+        ] {
+            let ((call, truth), mut answer) = (make_call("http", is_delivered), make_answer(is_delivered));
+            assert_eq!(grade_answer(&call, &truth, &answer), Grade::Agrees);
+            replace_value(&mut answer, pointer, wrong);
+            assert!(matches!(grade_answer(&call, &truth, &answer), Grade::Disagrees(_)), "{answer}");
+        }
+    }
+
+    #[test]
+    fn a_gap_or_a_true_candidate_is_a_gap() {
+        let (call, truth) = make_call("http", false);
+        let grade = |answer: Value| grade_answer(&call, &truth, &answer);
+        let [right, wrong] = [false, true].map(make_answer);
+        assert!(matches!(grade(json!({ "candidates": [wrong, right] })), Grade::Gap(_)));
+        assert!(matches!(grade(json!({ "candidates": [wrong, wrong] })), Grade::Disagrees(_)));
+        assert!(matches!(grade(json!({ "candidates": [right], "gaps": [{ "code": "facts" }] })), Grade::Gap(_)));
+    }
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::case::{Call, Origin};
-use crate::truth::Truth;
+use crate::truth::{ProxyRole, Truth};
 
 /// A case after it has run.
 #[derive(Clone, Serialize, Deserialize)]
@@ -21,6 +21,34 @@ pub struct RecordedCase {
     /// The objects that differ between cases, as the API server returned them.
     pub objects: Vec<Value>,
     pub calls: Vec<(Call, Truth)>,
+    /// Whether an Envoy rejected a part of its configuration. It then kept what it had without the objects of this case.
+    #[serde(default)]
+    pub has_rejected_update: bool,
+}
+
+impl RecordedCase {
+    /// Returns this case with the calls that a user can name by a URL alone, without a client and an address. These are
+    /// the calls of a client outside the mesh to a default port, for which the gateway had a route.
+    #[must_use]
+    pub fn ask_by_url(&self) -> Self {
+        let by_url = |(call, truth): &(Call, Truth)| {
+            let line = truth.log.first().filter(|line| line.role == ProxyRole::Gateway)?;
+            let has_route =
+                !line.has_flag("NR") && !line.has_flag("DPE") && (line.upstream.is_some() || line.status / 100 == 3);
+            let host = call.host.as_ref().filter(|host| !host.contains(':'))?;
+            let scheme = match (&*call.send, call.to.rsplit(':').next()?) {
+                ("http", "80") => "http",
+                ("tls", "443") if call.sni == call.host => "https",
+                _ => return None,
+            };
+            let to = format!("{scheme}://{host}{}", call.path.as_deref().unwrap_or("/"));
+            let call = Call { from: String::new(), to, host: None, sni: None, path: None, ..call.clone() };
+            has_route.then(|| (call, truth.clone()))
+        };
+        // An egress gateway is no entry for clients outside the cluster.
+        let calls = self.calls.iter().filter(|_| self.origin.family != "egress").filter_map(by_url).collect();
+        Self { calls, ..self.clone() }
+    }
 }
 
 /// The cases of one run.

@@ -18,9 +18,14 @@ pub fn find_record<'r>(call: &Call, port: u16, records: &'r [Value]) -> Option<&
     records.iter().filter(is_own).max_by_key(|record| (record["reporter"] == "source", record["scope"] == "failure"))
 }
 
+/// Returns whether the client got an error. A route's redirect or fixed success is none, although no application wrote it.
+fn has_failed(truth: &Truth) -> bool {
+    truth.signature.is_none() && (truth.grpc_status.is_some() || truth.status.is_none_or(|status| status >= 400))
+}
+
 /// Returns whether a call failed in a way that its client's node can see. The answers inside TLS are hidden.
 pub fn has_visible_failure(call: &Call, truth: &Truth) -> bool {
-    truth.signature.is_none() && (call.send != "tls" || truth.status.is_none())
+    has_failed(truth) && (call.send != "tls" || truth.status.is_none())
 }
 
 /// Grades a call by its record. `answer` is that of `why` for the call's client.
@@ -30,7 +35,7 @@ pub fn grade_record(call: &Call, truth: &Truth, record: Option<&Value>, answer: 
     let ending = find_ending(call, truth);
     let is_true = |verdict: &Value| match &ending {
         Some(ending) if verdict["class"] == "rejected" => ending.reasons.contains(&text(&verdict["reason"])),
-        _ => verdict["class"] != "rejected" && truth.signature.is_some(),
+        _ => verdict["class"] != "rejected" && !has_failed(truth),
     };
     let candidates = items(&record["candidates"]);
     if record["class"] == "undetermined" || is_rejected && record["reason"].is_null() {
@@ -49,7 +54,8 @@ pub fn grade_record(call: &Call, truth: &Truth, record: Option<&Value>, answer: 
         return Grade::Disagrees(format!("`why` does not list {reason}"));
     }
     let is_sent = |status: u64| {
-        truth.status.map(u64::from) == Some(status) || truth.grpc_status == Some(translate_to_grpc(status))
+        let mut sent = truth.log.iter().map(|line| line.status).chain(truth.status);
+        sent.any(|sent| u64::from(sent) == status) || truth.grpc_status == Some(translate_to_grpc(status))
     };
     let failure = &record["failure"];
     let is_logged = |flag: &str| truth.log.iter().any(|line| line.has_flag(flag));
@@ -57,5 +63,42 @@ pub fn grade_record(call: &Call, truth: &Truth, record: Option<&Value>, answer: 
         Grade::Agrees
     } else {
         Grade::Disagrees(format!("{reason} with {} {}", failure["status"], failure["response_flag"]))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::judge::tests::make_call;
+
+    #[test]
+    fn a_failure_needs_its_record_and_its_problem() {
+        let (call, truth) = make_call("http", false);
+        let rejected =
+            |status: u16| json!({ "class": "rejected", "reason": "no-route", "failure": { "status": status } });
+        let (listed, silent) = (json!({ "troubles": [{ "reason": "no-route" }] }), json!({}));
+        assert_eq!(grade_record(&call, &truth, Some(&rejected(404)), &listed), Grade::Agrees);
+        let delivered = json!({ "class": "mesh-routed", "reason": "to-gateway" });
+        for (record, answer) in [
+            (None, &listed),
+            (Some(rejected(503)), &listed),
+            (Some(delivered), &listed),
+            (Some(rejected(404)), &silent),
+        ] {
+            assert!(matches!(grade_record(&call, &truth, record.as_ref(), answer), Grade::Disagrees(_)), "{record:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_stated_gap_excuses_a_failure_inside_tls() {
+        let delivered = json!({ "class": "mesh-routed", "reason": "to-gateway" });
+        let stated = json!({ "gaps": [{ "code": "gateway-tls" }] });
+        let is_gap = |send: &str, answer: &Value| {
+            let (call, truth) = make_call(send, false);
+            matches!(grade_record(&call, &truth, Some(&delivered), answer), Grade::Gap(_))
+        };
+        assert!(is_gap("tls", &stated) && !is_gap("tls", &json!({})) && !is_gap("http", &stated));
     }
 }

@@ -8,6 +8,7 @@ mod cli;
 mod derived;
 mod explain;
 mod gaps;
+mod generated;
 mod hostile;
 mod impact;
 mod input_files;

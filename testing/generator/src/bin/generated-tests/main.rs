@@ -28,8 +28,10 @@ use tracer_harness::workspace::Workspace;
 use crate::api::ApiServer;
 use crate::stage::{Performance, Stage};
 
-/// The share of the cases that the API server or Envoy may refuse.
-const MAX_REFUSED_PERCENT: usize = 20;
+/// The share of the cases that the API server may refuse.
+const MAX_REFUSED_PERCENT: usize = 5;
+/// The number of cases in a row after which --with gives up.
+const MAX_SKIPPED_CASES: usize = 10_000;
 
 /// Compare `explain` and `why` with a real Istio on generated cases
 #[derive(Parser)]
@@ -50,6 +52,9 @@ struct Options {
     /// Run or replay only the cases of these seeds, separated by commas
     #[arg(long, value_name = "SEEDS", value_delimiter = ',', conflicts_with_all = ["seed", "calls"])]
     only: Vec<u64>,
+    /// Run only the cases of this family, or with this mistake
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["replay", "only"])]
+    with: Option<String>,
     /// Ask this mesh-tracer [default: the debug build of this checkout]
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
@@ -82,6 +87,7 @@ struct Report<'a> {
     out: PathBuf,
     tally: Tally,
     explain: Score,
+    url: Score,
     why: Score,
 }
 
@@ -96,7 +102,14 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
     let target = workspace.target_folder()?;
     let program = options.program.clone().unwrap_or(target.join("debug/mesh-tracer"));
     let out = std::path::absolute(options.out.clone().unwrap_or(target.join("generated")))?;
-    let mut report = Report { options, out, tally: Tally::default(), explain: Score::default(), why: Score::default() };
+    let mut report = Report {
+        options,
+        out,
+        tally: Tally::default(),
+        explain: Score::default(),
+        url: Score::default(),
+        why: Score::default(),
+    };
     if options.replay.is_empty() {
         run_on_cluster(workspace, &target.join("generated/programs"), program, &mut report)?;
     } else {
@@ -113,7 +126,11 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
     if report.why.calls() > 0 {
         println!("why: {}", report.why);
     }
-    println!("explain: {score}\ndisagreements and gaps are in {}", report.out.display());
+    println!(
+        "explain by URL: {}\nexplain: {score}\ndisagreements and gaps are in {}",
+        report.url,
+        report.out.display()
+    );
     report.tally.run_item(&format!("at most {MAX_GAP_PERCENT} % of the answers have a gap"), || {
         ensure!(score.has_few_gaps(), "{score}");
         Ok(String::new())
@@ -135,8 +152,17 @@ fn run_on_cluster(workspace: &Workspace, programs: &Path, program: PathBuf, repo
     let (mut refused, mut disagreeing) = (0, Vec::new());
     let seeds: Box<dyn Iterator<Item = u64>> =
         if options.only.is_empty() { Box::new(options.seed..) } else { Box::new(options.only.iter().copied()) };
+    let mut skipped = 0;
     for seed in seeds {
         let case = generator.write_case(seed)?;
+        if let Some(name) = &options.with {
+            let is_chosen = case.origin.family == *name || case.origin.mistake.as_ref() == Some(name);
+            skipped = if is_chosen { 0 } else { skipped + 1 };
+            ensure!(skipped < MAX_SKIPPED_CASES, "{skipped} cases in a row have no family or mistake `{name}`");
+            if !is_chosen {
+                continue;
+            }
+        }
         match stage.perform(&case).with_context(|| format!("cannot run the case of {}", case.origin))? {
             Performance::Done(recorded, results) => {
                 if !options.without_why {
@@ -203,6 +229,12 @@ impl Report<'_> {
         let grades = explainer.grade_case(case)?;
         self.explain.add(&grades);
         self.add_grades("explain", explainer, case, &grades)?;
+        let by_url = case.ask_by_url();
+        if !by_url.calls.is_empty() {
+            let grades = explainer.grade_case(&by_url)?;
+            self.url.add(&grades);
+            self.add_grades("url", explainer, &by_url, &grades)?;
+        }
         Ok(grades.iter().position(|grade| matches!(grade, Grade::Disagrees(_))))
     }
 

@@ -19,12 +19,13 @@ use crate::world::{DEPLOYED_SERVICE, ENDPOINT_SLICE, Placeholders, SERVICE, list
 const LABEL: &str = "generated-case";
 const API_GATEWAY: (&str, &str) = ("gateway.networking.k8s.io/v1", "Gateway");
 /// The kinds that a case may have.
-const CASE_KINDS: [(&str, &str); 12] = [
+const CASE_KINDS: [(&str, &str); 13] = [
     ("networking.istio.io/v1", "Gateway"),
     API_GATEWAY,
     ("networking.istio.io/v1", "VirtualService"),
     ("networking.istio.io/v1", "DestinationRule"),
     ("networking.istio.io/v1", "ServiceEntry"),
+    ("networking.istio.io/v1", "Sidecar"),
     ("security.istio.io/v1", "AuthorizationPolicy"),
     ("security.istio.io/v1", "PeerAuthentication"),
     ("gateway.networking.k8s.io/v1", "HTTPRoute"),
@@ -41,7 +42,7 @@ const MAX_ROUNDS: usize = 8;
 pub(crate) enum Performance {
     /// The case, and the times and addresses of its calls.
     Done(RecordedCase, Vec<CallResult>),
-    /// The API server or Envoy refused the configuration. Envoy then keeps an earlier one, which the objects do not show.
+    /// The API server finds an object invalid.
     Refused(String),
 }
 
@@ -91,14 +92,13 @@ impl<'a> Stage<'a> {
                     .all(Statistics::is_settled)
                     .then(|| all.iter().map(Statistics::count_updates).sum::<usize>()))
             })?;
-            if self.add_up(Statistics::count_rejected_updates)? != rejected {
-                return Ok(Performance::Refused("Envoy rejected an update".to_owned()));
-            }
             self.wait_for_service_ports(&ports)?;
             let results = self.make_calls(&calls)?;
             if self.add_up(Statistics::count_updates)? == updates {
                 let calls = calls.into_iter().zip(results.iter().map(|result| result.truth.clone())).collect();
-                let recorded = RecordedCase { origin: case.origin.clone(), objects: self.read_case_facts()?, calls };
+                let has_rejected_update = self.add_up(Statistics::count_rejected_updates)? != rejected;
+                let (origin, objects) = (case.origin.clone(), self.read_case_facts()?);
+                let recorded = RecordedCase { origin, objects, calls, has_rejected_update };
                 return Ok(Performance::Done(recorded, results));
             }
         }

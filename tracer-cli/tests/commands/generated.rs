@@ -1,0 +1,41 @@
+//! Compares `explain` with the recorded calls of `testing/generator`, which went through the gateways of a real Istio.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use tracer_generator::explain::{Explainer, Score};
+use tracer_generator::judge::Grade;
+use tracer_generator::recording::{RecordedCase, Recording};
+
+/// Fails on any disagreement. `ask` chooses the questions of a case.
+fn compare_recording(ask: fn(&RecordedCase) -> RecordedCase) -> Score {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/data/generated/cases.json.gz");
+    let recording = Recording::read(&file).unwrap();
+    let explainer = Explainer { program: env!("CARGO_BIN_EXE_mesh-tracer").into(), world: &recording.world };
+    let (mut score, mut disagreements) = (Score::default(), Vec::new());
+    for case in recording.cases.iter().map(ask) {
+        let grades = explainer.grade_case(&case).unwrap();
+        score.add(&grades);
+        for (grade, (call, truth)) in grades.iter().zip(&case.calls) {
+            if let Grade::Disagrees(difference) = grade {
+                disagreements.push(format!("{}: {difference}\n  {call:?}\n  real: {truth}", case.origin));
+            }
+        }
+    }
+    assert!(disagreements.is_empty(), "{score}\n{}", disagreements.join("\n"));
+    let families: BTreeSet<_> = recording.cases.iter().map(|case| &*case.origin.family).collect();
+    assert_eq!(families, ["egress", "gateway-api", "istio-ingress", "sidecars"].into());
+    score
+}
+
+#[test]
+fn explains_the_generated_calls_as_istio_handled_them() {
+    let score = compare_recording(RecordedCase::clone);
+    assert!(score.calls() >= 1000 && score.has_few_gaps(), "{score}");
+}
+
+#[test]
+fn finds_the_gateway_of_a_url() {
+    let score = compare_recording(RecordedCase::ask_by_url);
+    assert!(score.agreements >= 100, "{score}");
+}
