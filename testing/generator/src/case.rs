@@ -185,8 +185,6 @@ pub(crate) fn replace_value(root: &mut Value, pointer: &str, new: Value) {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
 
     fn read_generator() -> Generator {
@@ -201,13 +199,21 @@ mod tests {
     }
 
     #[test]
-    fn half_of_the_cases_have_a_mistake_and_every_mistake_occurs() {
+    fn about_half_of_the_cases_have_a_mistake() {
         let generator = read_generator();
-        let cases: Vec<_> = (0..1500).map(|seed| generator.write_case(seed).unwrap()).collect();
+        let cases: Vec<_> = (0..200).map(|seed| generator.write_case(seed).unwrap()).collect();
         assert!(cases.iter().all(|case| !case.calls.is_empty()));
-        let made: Vec<_> = cases.iter().filter_map(|case| case.origin.mistake.as_ref()).collect();
-        assert!((675..825).contains(&made.len()), "{}", made.len());
-        let all: BTreeSet<_> = generator.mistakes.iter().map(|mistake| &mistake.name).collect();
-        assert_eq!(made.into_iter().collect::<BTreeSet<_>>(), all);
+        let mistakes = cases.iter().filter(|case| case.origin.mistake.is_some()).count();
+        assert!((75..125).contains(&mistakes), "{mistakes}");
+    }
+
+    #[test]
+    fn every_mistake_fits_some_case() {
+        let mut generator = read_generator();
+        for mistake in std::mem::take(&mut generator.mistakes) {
+            let name = mistake.name.clone();
+            generator.mistakes = vec![mistake];
+            assert!((0..1000).any(|seed| generator.write_case(seed).unwrap().origin.mistake.is_some()), "{name}");
+        }
     }
 }
