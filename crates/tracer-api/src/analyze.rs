@@ -79,6 +79,9 @@ pub struct FindingCall {
     /// The host as the client dials it, or `<pod-ip>`.
     pub host: String,
     pub port: u16,
+    /// The path of a request that is derived from the route of a gateway.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<String>,
     /// The first bytes, as for `explain --send`.
     pub send: Code,
     pub class: Code,

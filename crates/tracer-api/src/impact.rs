@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tracer_istio::impact::{CallChange, CallPrediction};
+use tracer_istio::impact::{CallChange, CallPrediction, RouteChange};
 use tracer_istio::net::Name;
 
 /// The impact of a change on one call in the file of `impact --calls`.
@@ -64,6 +64,10 @@ pub struct ImpactAnswer {
     pub diverted: u64,
     /// Sorted by effect, `breaks` first, and then by the number of flows.
     pub groups: Vec<ImpactGroup>,
+    /// The number of calls that were derived from the routes of gateways, one for each route and host.
+    pub route_calls: u64,
+    /// Those of these calls that the change affects, `breaks` first.
+    pub routes: Vec<RouteImpact>,
     /// The connections between each pair of namespaces, including connections that the change does not affect.
     pub namespaces: Vec<NamespaceImpact>,
     /// Null if nothing breaks, or if no fix was found.
@@ -75,6 +79,43 @@ pub struct ImpactAnswer {
     /// `problems` if a call breaks or has another effect of `--fail-on`, or if pods are cut off. Otherwise, `incomplete`
     /// with a gap, and `clear` without one.
     pub conclusion: Code,
+}
+
+/// The impact of a change on a call that is derived from the route of a gateway.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct RouteImpact {
+    /// As for a connection. A new route that works has the effect `mends`.
+    pub effect: Code,
+    /// The call, such as `https://shop.example.com/cart`. `any-host` and `any-path` stand for wildcards and longer paths.
+    pub url: String,
+    /// Null for a call that is not HTTP.
+    pub method: Option<Name>,
+    /// A pod of the gateway, such as `istio-system/ingress-0`.
+    pub gateway: String,
+    /// The route that the call is derived from, such as `HTTPRoute shop/web, spec.rules[0]`.
+    pub route: String,
+    pub before: ImpactVerdict,
+    pub after: ImpactVerdict,
+    /// The object and the field at which the gateway ends or forwards the call after the change.
+    pub decided_by: Option<String>,
+    /// The new destination, if the change sends the call to another Service or out of the cluster.
+    pub diverted_to: Option<String>,
+}
+
+impl From<&RouteChange> for RouteImpact {
+    fn from(RouteChange { url, method, gateway, route, is_new: _, before, change }: &RouteChange) -> Self {
+        Self {
+            effect: change.effect.code().into(),
+            url: url.clone(),
+            method: method.clone(),
+            gateway: gateway.to_string(),
+            route: route.to_string(),
+            before: before.into(),
+            after: (&change.after).into(),
+            decided_by: change.after.gateway_decision().map(ToString::to_string),
+            diverted_to: change.diversion.as_ref().map(ToString::to_string),
+        }
+    }
 }
 
 /// All fixes of an answer, to be applied together with the change.

@@ -32,7 +32,7 @@ pub use fix::{
 };
 pub use impact::{
     CallImpact, ImpactAnswer, ImpactBasis, ImpactCaller, ImpactFixes, ImpactGroup, ImpactVerdict, NamespaceImpact,
-    ObjectImpact, StrictAnswer, StrictScope,
+    ObjectImpact, RouteImpact, StrictAnswer, StrictScope,
 };
 pub use inventory::{ClientConnections, ConnectionPeer, InventoryEnd, InventoryHeader, InventoryLine, SeenConnection};
 pub use line::JsonLine;

@@ -8,6 +8,7 @@
 //! 5. The module `repair` finds the objects and restarts that keep the calls working.
 //! 6. The module `strict` finds the policies with which a namespace can require mutual TLS.
 //! 7. The module `istiod` finds the proxies that lose their control plane.
+//! 8. The module `routes` judges the routes of gateways by derived calls.
 
 mod change;
 mod connection;
@@ -16,6 +17,7 @@ mod network_policies;
 mod peers;
 mod reach;
 mod repair;
+mod routes;
 mod strict;
 mod tracked;
 
@@ -27,10 +29,12 @@ pub use istiod::{LostIstiod, UsedIstiod};
 pub use network_policies::{PolicyPlan, find_policy_plan};
 pub use reach::{Diversion, Listener};
 pub use repair::{CallRepair, RepairMeans, RepairPlan};
+pub use routes::{GatewayState, RouteChange, TrackedRoutes};
 pub use strict::{StrictPlan, find_strict_plan};
 pub use tracked::{CallChange, EffectDoubt, OldRoute, TrackedCall};
 
-use crate::mesh::facts::{Delta, Kind, ObjectKey, Pod};
+use crate::mesh::facts::{Delta, Kind, ObjectKey, Pod, ServerTlsMode};
+use crate::mesh::gateway::ObjectField;
 use crate::mesh::index::{AddressOwner, Index, Trial};
 use crate::net::{Endpoint, Ktime, Name};
 use crate::predict::predict_from;
@@ -76,10 +80,23 @@ pub struct CallPrediction {
     caveats: Vec<Caveat>,
     /// The ends of the call as a network policy sees them. Empty unless the decision of such a policy is unknown.
     peers: Vec<u64>,
+    /// How the call passes gateways. `None` unless it reaches one whose routes are simulated.
+    gateway: Option<Box<GatewayPrediction>>,
     /// Hash of the addresses to which the connection may lead.
     destinations: u64,
     /// Hash of all outcomes.
     outcomes: u64,
+}
+
+/// The part of a prediction that lies at and behind gateways.
+#[derive(Clone, PartialEq, Debug)]
+struct GatewayPrediction {
+    /// Whether every connection that a gateway opens has mutual TLS. `None` if no gateway opens one.
+    has_mutual_tls: Option<bool>,
+    /// The field at which a gateway ends or forwards the call. A rejection takes precedence.
+    decided_by: Option<ObjectField>,
+    /// A hash of the way to the gateway, if derived calls cover all that the gateway does with this one.
+    covered_way: Option<u64>,
 }
 
 /// The difference that a change makes to a call.
@@ -136,7 +153,7 @@ impl<'i> ChangedFacts<'i> {
     pub fn predict(&self, call: &Call) -> CallPrediction {
         let outcomes = walk(&self.trial, call, self.as_of);
         if self.leads_nowhere(call, &outcomes) {
-            return CallPrediction::unanswered(&outcomes);
+            return CallPrediction::unanswered(hash_outcomes(&outcomes));
         }
         CallPrediction::from_outcomes(&self.trial, call, self.as_of, &outcomes)
     }
@@ -262,6 +279,7 @@ impl CallPrediction {
                 Vec::new()
             },
             caveats,
+            gateway: GatewayPrediction::new(outcomes).map(Box::new),
             destinations: hash_destinations(outcomes),
             outcomes: hash_outcomes(outcomes),
         }
@@ -269,7 +287,7 @@ impl CallPrediction {
 
     /// Returns the prediction for a call to an address or a Service port that no longer exists. Depending on the
     /// network, the connection times out or the address is reported as unreachable.
-    fn unanswered(outcomes: &[Outcome]) -> Self {
+    fn unanswered(outcomes: u64) -> Self {
         let candidate = |reason| CandidateReason { reason, cause: None };
         let verdict = Verdict {
             class: Class::Rejected,
@@ -287,9 +305,38 @@ impl CallPrediction {
             reach: Reach::default(),
             caveats: Vec::new(),
             peers: Vec::new(),
+            gateway: None,
             destinations: 0,
-            outcomes: !hash_outcomes(outcomes),
+            outcomes: !outcomes,
         }
+    }
+
+    /// Returns the field at which a gateway ends or forwards the call.
+    pub fn gateway_decision(&self) -> Option<&ObjectField> {
+        self.gateway.as_ref()?.decided_by.as_ref()
+    }
+}
+
+impl GatewayPrediction {
+    fn new(outcomes: &[Outcome]) -> Option<Self> {
+        let ends =
+            outcomes.iter().filter_map(|own| Some((own.reason.class() != Class::Rejected, own.gateways.last()?)));
+        let decided_by = ends.min_by_key(|(is_delivered, _)| *is_delivered)?.1.decided_by.clone();
+        let opened = outcomes.iter().flat_map(|own| &own.gateways).filter(|passage| passage.hop.is_some());
+        let is_covered = |own: &Outcome| {
+            own.gateways.first().is_some_and(|first| first.reads_http && first.tls != Some(ServerTlsMode::IstioMutual))
+        };
+        let way = || {
+            let mut ways: Vec<_> = outcomes.iter().map(|own| hash(&(own.security, &own.gateways[0].pod))).collect();
+            ways.sort_unstable();
+            ways.dedup();
+            hash(&ways)
+        };
+        Some(Self {
+            has_mutual_tls: opened.map(|passage| passage.security == Security::MutualTls).min(),
+            decided_by,
+            covered_way: outcomes.iter().all(is_covered).then(way),
+        })
     }
 }
 
@@ -315,11 +362,14 @@ impl Effect {
             return Effect::Unknown;
         }
         let is_same_verdict = old.reason == new.reason && old.candidates == new.candidates;
+        let behind = [before, after].map(|own| own.gateway.as_ref().and_then(|gateway| gateway.has_mutual_tls));
         match (old.class == Class::Rejected, new.class == Class::Rejected) {
             (false, true) => Effect::Breaks,
             (true, false) => Effect::Mends,
             (true, true) if is_same_verdict => Effect::None,
             (true, true) => Effect::Reroutes,
+            (false, false) if behind == [Some(true), Some(false)] => Effect::Decrypts,
+            (false, false) if behind == [Some(false), Some(true)] && old.security == new.security => Effect::Encrypts,
             (false, false) => match (old.security, new.security) {
                 (Security::MutualTls, Security::MutualTls) => Self::reroutes_if(!is_same_verdict, before, after),
                 // `Security::Unknown` means that the possible outcomes differ in their security.
@@ -361,7 +411,8 @@ impl Effect {
 /// Hashes the addresses to which the outcomes lead. The order of the outcomes does not change the hash.
 fn hash_destinations(outcomes: &[Outcome]) -> u64 {
     let mut addresses: Vec<Endpoint> = Vec::new();
-    for hop in outcomes.iter().filter_map(|outcome| outcome.path.hop.as_ref()) {
+    let onward = outcomes.iter().flat_map(|outcome| &outcome.gateways).filter_map(|passage| passage.hop.as_ref());
+    for hop in outcomes.iter().filter_map(|outcome| outcome.path.hop.as_ref()).chain(onward) {
         match &hop.to {
             HopTarget::OriginalDst(address) => addresses.push(*address),
             HopTarget::OneOf(endpoints) => addresses.extend(endpoints),
@@ -379,9 +430,13 @@ fn hash_destinations(outcomes: &[Outcome]) -> u64 {
 fn hash_outcomes(outcomes: &[Outcome]) -> u64 {
     let mut hashes: Vec<u64> = outcomes
         .iter()
-        .map(|Outcome { reason, causes, security, sends, path, .. }| {
+        .map(|Outcome { reason, causes, security, sends, path, gateways, .. }| {
             let cluster = path.hop.as_ref().and_then(|hop| hop.cluster.as_ref());
-            hash(&(reason, &causes[..], security, sends, cluster, path.arrival))
+            let onward: Vec<_> = gateways
+                .iter()
+                .map(|own| (own.security, own.hop.as_ref().and_then(|hop| hop.cluster.as_ref())))
+                .collect();
+            hash(&(reason, &causes[..], security, sends, cluster, path.arrival, onward))
         })
         .collect();
     hashes.sort_unstable();

@@ -6,16 +6,19 @@
 //! | `workload` | reads the manifest of a workload, and names its pods |
 //! | `webhooks` | decides which revision injects a pod, if any does |
 //! | `injection` | turns a pod template into a pod, as Istio's webhook and CNI agent do |
+//! | `gateway` | the Deployment and the Service that istiod creates for a Gateway |
 //! | `endpoints` | EndpointSlices from selectors and from `Endpoints` objects |
 //! | `assumptions` | what was assumed, as sentences for an answer |
 
 mod assumptions;
 mod endpoints;
+mod gateway;
 mod injection;
 mod webhooks;
 mod workload;
 
 pub use assumptions::Assumptions;
+pub use gateway::{GatewayDeployment, is_gateway};
 pub use injection::{DerivedPod, Injector, STAND_IN_NAMESPACE, has_mesh_label};
 pub use workload::{InvalidWorkload, MAX_STATEFUL_PODS, WorkloadManifest, find_template_pointer};
 
@@ -49,17 +52,24 @@ pub fn is_needed(object: &Value) -> bool {
     find_template_pointer(object).is_some() && !workload::is_created_pod(object) || endpoints::is_endpoints(object)
 }
 
-/// Adds to `index` what the cluster would make of `objects` and of the Services. Objects for which [`is_needed`] is
-/// false are ignored. If an object occurs twice, the last one counts.
+/// Adds to `index` what the cluster would make of `objects` and of the Services. Objects for which [`is_needed`]
+/// and [`is_gateway`] are false are ignored. If an object occurs twice, the last one counts.
 pub fn complete_facts<'o>(index: &mut Index, at: Ktime, objects: impl IntoIterator<Item = &'o Value>) -> Assumptions {
     let mut assumptions = Assumptions::default();
-    let (mut workloads, mut listed) = (BTreeMap::new(), Vec::new());
-    for object in objects.into_iter().filter(|object| is_needed(object)) {
+    let (mut workloads, mut listed, mut gateways) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
+    for object in objects.into_iter().filter(|object| is_needed(object) || is_gateway(object)) {
         match WorkloadManifest::read(object) {
+            _ if is_gateway(object) => {
+                gateways.extend(GatewayDeployment::read(object).map(|own| (own.gateway.clone(), own)))
+            }
             Ok(Some(manifest)) => drop(workloads.insert((manifest.key.clone(), manifest.kind), manifest)),
             Ok(None) => listed.push(object),
             Err(invalid) => assumptions.invalid.push(invalid),
         }
+    }
+    for deployment in gateways.into_values() {
+        let manifest = deploy_gateway(index, at, deployment, workloads.values());
+        workloads.extend(manifest.map(|manifest| ((manifest.key.clone(), manifest.kind), manifest)));
     }
     let mut addresses = AssumedAddresses::default();
     assign_cluster_ips(index, at, &mut addresses, &mut assumptions);
@@ -75,6 +85,29 @@ pub fn complete_facts<'o>(index: &mut Index, at: Ktime, objects: impl IntoIterat
     }
     endpoints::add_slices(index, at, &listed, &mut assumptions);
     assumptions
+}
+
+/// Adds the Service of a Gateway if it is missing. Returns its Deployment if its pods are missing.
+fn deploy_gateway<'w>(
+    index: &mut Index,
+    at: Ktime,
+    deployment: GatewayDeployment,
+    mut workloads: impl Iterator<Item = &'w WorkloadManifest>,
+) -> Option<WorkloadManifest> {
+    let ObjectKey { namespace, name } = &deployment.gateway;
+    // A dump with the pods of a namespace shows what istiod has really deployed there.
+    if !deployment.is_deployed(index)
+        || deployment.workload.is_from_cluster && index.pods_in(namespace).next().is_some()
+    {
+        return None;
+    }
+    if let Some(service) =
+        deployment.update_service(index).filter(|_| index.service(&deployment.workload.key).is_none())
+    {
+        index.apply(at, &service);
+    }
+    let has_pods = index.pods_in(namespace).any(|pod| pod.gateway_name() == Some(name));
+    (!has_pods && !workloads.any(|other| deployment.is_run_by(other))).then_some(deployment.workload)
 }
 
 fn assign_cluster_ips(index: &mut Index, at: Ktime, addresses: &mut AssumedAddresses, assumptions: &mut Assumptions) {

@@ -10,6 +10,7 @@ mod table;
 
 pub use audit::{UnsimulatedRow, find_missing_rows, list_unsimulated_rows};
 pub use search::FieldMark;
+pub(crate) use search::digest;
 
 use search::FieldSearch;
 use table::{FieldEffect, FieldRow, TABLE};

@@ -263,7 +263,8 @@ impl<'r> FactsReader<'r> {
             let skipped = input.read(&mut |text| reader.add_text(text, namespace, &mut budget))?;
             reader.report.remarks.extend(skipped.into_iter().map(FactsRemark::SkippedDirectory));
         }
-        let workloads = Duplicate::find_all(reader.workloads.iter().filter(|object| object.kind() != "Pod"));
+        let workloads =
+            Duplicate::find_all(reader.workloads.iter().filter(|object| !matches!(object.kind(), "Pod" | "Gateway")));
         reader.report.remarks.extend(workloads.into_iter().map(|(_, duplicate)| FactsRemark::Duplicate(duplicate)));
         add_remarks(&reader.objects, &mut reader.report);
         Ok(reader)
@@ -323,7 +324,8 @@ impl<'r> FactsReader<'r> {
             let namespace = namespace.map(tracer_text::object_name);
             self.report.remarks.push(FactsRemark::Unsimulated { object, namespace });
         }
-        let is_workload = self.keeps_workloads && derive::is_needed(&source.value);
+        let is_workload =
+            self.keeps_workloads && (derive::is_needed(&source.value) || derive::is_gateway(&source.value));
         match source.decode(self.istio)? {
             Some(object) => self.add_object(object, source.line),
             None if is_workload || source.kind() == ObjectKind::ConfigMap.name() => {}
@@ -382,7 +384,8 @@ fn declares_kind(line: &str) -> bool {
 
 /// Decodes an object that the cluster has created. Returns `None` if it needs the defaults and checks of a manifest.
 fn decode_created(kind: ObjectKind, json: &str) -> Option<Object> {
-    if kind.is_of_control_plane() {
+    // `derive` needs the labels and annotations that a Gateway passes on to its pods.
+    if kind.is_of_control_plane() || kind == ObjectKind::Gateway {
         return None;
     }
     let read = || serde_json::Deserializer::from_str(json);

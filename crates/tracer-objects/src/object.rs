@@ -518,7 +518,7 @@ impl fmt::Display for ObjectKind {
 
 impl fmt::Display for ObjectRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kind = if self.kind == ObjectKind::IstioGateway { self.kind.api_name() } else { self.kind.name() };
+        let kind = if self.kind.is_of_gateways() { self.kind.api_name() } else { self.kind.name() };
         match &*self.namespace {
             _ if self.name.is_empty() => write!(f, "{kind} without a name"),
             "" => write!(f, "{kind} {}", self.name),

@@ -8,6 +8,7 @@
 //! | `settings`, `address` | the words of a container's configuration, and the addresses among them |
 //! | `call` | an implied call, and the ways in which a client may make it |
 //! | `named`, `peers`, `redis`, `scrapes`, `services`, `outside` | one kind of evidence each |
+//! | `routes` | the calls through gateways, and the routes that attach nowhere |
 //! | `relabel` | Prometheus' choice of targets |
 //! | `policies` | NetworkPolicies that cut off a whole workload |
 //! | `findings` | simulates the calls, and plans their fixes |
@@ -26,6 +27,7 @@ mod policies;
 mod redis;
 mod relabel;
 mod report;
+mod routes;
 mod scrapes;
 mod services;
 mod settings;
@@ -71,9 +73,10 @@ pub fn analyze(
     calls.extend(scrapes::find_calls(&chart, index, &settings, &mut report));
     calls.extend(outside::find_calls(&chart, index, &mut report));
     calls.extend(services::find_calls(&chart, index, &mut report));
+    calls.extend(routes::find_calls(&chart, index, &mut report));
     call::add_user_ids(&chart, index, &mut calls);
     policies::report_cut_lifelines(&chart, index, &calls, &mut report);
-    if chart.workloads.is_empty() && calls.is_empty() && !report.has_findings() {
+    if chart.workloads.is_empty() && calls.is_empty() && !report.has_findings() && !report.has_gap(GapKind::Gateway) {
         return Err(CommandError::input(anyhow!(
             "cannot analyze the manifests: they have no workload with pods, and imply no call; \
              to evaluate a change of policies or routes, use `mesh-tracer impact -f`"

@@ -12,6 +12,7 @@ mod guard;
 mod network_policies;
 mod restarts;
 mod review;
+mod routes;
 mod strict;
 mod strict_text;
 

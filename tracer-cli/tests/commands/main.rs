@@ -9,6 +9,7 @@ mod derived;
 mod explain;
 mod gaps;
 mod generated;
+mod gateway_guards;
 mod hostile;
 mod impact;
 mod input_files;

@@ -8,7 +8,8 @@
 use super::ChangedFacts;
 use crate::mesh::endpoint_controller::write_slices_among;
 use crate::mesh::facts::{
-    AmbientCapture, Delta, Enrolment, Fact, Kind, Labels, ObjectKey, Pod, Service, ServiceKind, Timestamp, UnreadObject,
+    AmbientCapture, Delta, Enrolment, Fact, Gateway, Kind, Labels, ListenerStatus, ObjectKey, Pod, Service,
+    ServiceKind, Timestamp, UnreadObject,
 };
 use crate::mesh::index::Index;
 use crate::net::{Ktime, Name};
@@ -346,8 +347,15 @@ fn merge_with_current(index: &Index, fact: &Fact) -> Result<Option<Fact>, String
         Fact::PeerAuthentication(policy) => policy.created = created,
         Fact::DestinationRule(rule) => rule.created = created,
         Fact::Sidecar(sidecar) => sidecar.created = created,
-        Fact::IstioGateway(gateway) => gateway.created = created,
-        Fact::Gateway(gateway) => gateway.created = created,
+        Fact::IstioGateway(gateway) => {
+            gateway.created = created;
+            gateway.manager =
+                index.istio_gateway(&gateway.key).map_or(gateway.manager.take(), |own| own.manager.clone());
+        }
+        Fact::Gateway(gateway) => {
+            gateway.created = created;
+            keep_gateway_status(gateway, index.gateway(&gateway.key));
+        }
         Fact::VirtualService(service) => service.created = created,
         Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TCPRoute(route) | Fact::TLSRoute(route) => {
             route.created = created;
@@ -371,6 +379,17 @@ fn merge_with_current(index: &Index, fact: &Fact) -> Result<Option<Fact>, String
         | Fact::RevisionTag(_) => {}
     }
     Ok(Some(merged))
+}
+
+/// Keeps the status that istiod has written, as far as it is about the same certificates.
+fn keep_gateway_status(gateway: &mut Gateway, current: Option<&Gateway>) {
+    gateway.addresses = current.map(|own| own.addresses.clone()).unwrap_or_default();
+    gateway.manager = current.map_or(gateway.manager.take(), |own| own.manager.clone());
+    for listener in &mut gateway.listeners {
+        let mut known = current.iter().flat_map(|own| &own.listeners);
+        let same = known.find(|known| known.name == listener.name && known.tls == listener.tls);
+        listener.status = same.map_or(ListenerStatus::Unknown, |known| known.status.clone());
+    }
 }
 
 /// Keeps the node ports that the API server has chosen, because manifests usually have none.
@@ -513,7 +532,7 @@ fn unallocated_address(index: &Index) -> IpAddr {
 
 impl fmt::Display for InvalidChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}: {}", self.kind.name(), self.key, self.why)
+        write!(f, "{} {}: {}", self.kind.api_name(), self.key, self.why)
     }
 }
 

@@ -50,7 +50,8 @@ impl Reach {
     pub(super) fn new(index: &Index, outcomes: &[Outcome], as_of: Ktime) -> Self {
         let mut reach = Self::default();
         for outcome in outcomes {
-            let Some(hop) = &outcome.path.hop else { continue };
+            outcome.gateways.iter().for_each(|passage| add(&mut reach.namespaces, &passage.pod.namespace));
+            let Some(hop) = outcome.gateways.last().map_or(&outcome.path.hop, |passage| &passage.hop) else { continue };
             let cluster = outcome.routing.cluster.as_ref().or(hop.cluster.as_ref());
             if let Some(cluster) = cluster {
                 add(&mut reach.hosts, &cluster.host);

@@ -202,7 +202,26 @@ impl TrackedCall {
         CallChange { effect, after, doubts, simulated, diversion, old_route: None }
     }
 
-    /// Returns whether the change can decide what a gateway does with the call. A question covers the whole way to the
+    /// Removes the doubt about the routes that the requests of an observed connection take at a gateway. The caller
+    /// must judge all routes of the gateway with [`super::TrackedRoutes`].
+    pub fn leave_to_derived_calls(&self, change: &mut CallChange) {
+        let [before, after] =
+            [&self.before, &change.after].map(|own| own.gateway.as_ref().and_then(|own| own.covered_way));
+        let is_about_routes = |doubt: &EffectDoubt| match doubt {
+            EffectDoubt::Caveat(caveat) => caveat.kind() == GapKind::Limit,
+            other => *other == EffectDoubt::OpenOutcome,
+        };
+        if before.is_some()
+            && before == after
+            && change.effect == Effect::Unknown
+            && change.doubts.iter().all(is_about_routes)
+        {
+            change.doubts.clear();
+            change.effect = change.simulated;
+        }
+    }
+
+    /// Returns whether the change can decide what a gateway that is not simulated does with the call. A question covers the whole way to the
     /// backend. Among observed connections, the gateway's own show the rest of that way.
     fn can_change_at_gateway(&self, changed: &ChangedFacts<'_>, after: &CallPrediction) -> bool {
         let (is_question, root) = (self.call.request.is_some(), &changed.index().mesh_config(None).root_namespace);
@@ -210,7 +229,8 @@ impl TrackedCall {
             || changed.touched_objects().any(|ChangedObject { kind, key, .. }| {
                 let is_policy = matches!(kind, Kind::AuthorizationPolicy | Kind::RequestAuthentication);
                 is_question
-                    || is_route(*kind)
+                    || kind.is_route()
+                    || matches!(kind, crate::gateway_kind!(Kind))
                     || is_policy && (key.namespace == *root || after.namespaces().contains(&key.namespace))
             })
     }
@@ -229,7 +249,9 @@ impl TrackedCall {
         };
         let namespaces = after.namespaces().iter().chain(client);
         let may_interact = before.outcomes != after.outcomes || changed.has_changed_in(namespaces);
-        before.left_out().filter(move |caveat| may_interact || !after.caveats.contains(caveat))
+        before
+            .left_out()
+            .filter(move |caveat| may_interact && !caveat.is_about_source_ranges() || !after.caveats.contains(caveat))
     }
 }
 
@@ -237,11 +259,7 @@ impl TrackedCall {
 fn can_fail_more_often(changed: &ChangedFacts<'_>, after: &CallPrediction) -> bool {
     let is_by_route = |reason| matches!(reason, Reason::AnsweredByRoute | Reason::NoHealthyUpstream | Reason::NoRoute);
     after.verdict.candidates.iter().any(|own| is_by_route(own.reason))
-        && changed.touched_objects().any(|own| is_route(own.kind) && after.namespaces().contains(&own.key.namespace))
-}
-
-fn is_route(kind: Kind) -> bool {
-    matches!(kind, Kind::VirtualService | Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute)
+        && changed.touched_objects().any(|own| own.kind.is_route() && after.namespaces().contains(&own.key.namespace))
 }
 
 /// Returns the caveats by which the change may break the call.

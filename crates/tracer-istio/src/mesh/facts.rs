@@ -185,6 +185,17 @@ declare_kinds! {
     Secret(secret: SecretName) => secret.key.clone(),
 }
 
+impl Kind {
+    /// Returns the name for a text about one object. Istio's Gateway has the same kind as that of the Gateway API.
+    pub fn api_name(self) -> &'static str {
+        if self == Self::IstioGateway { "Gateway" } else { self.name() }
+    }
+
+    pub fn is_route(self) -> bool {
+        matches!(self, Self::VirtualService | Self::HTTPRoute | Self::GRPCRoute | Self::TCPRoute | Self::TLSRoute)
+    }
+}
+
 impl VirtualService {
     /// Returns whether no sidecar or waypoint uses a VirtualService with these `hosts` and `gateways`.
     pub fn is_only_for_gateways(hosts: &[impl AsRef<str>], gateways: &[impl AsRef<str>]) -> bool {

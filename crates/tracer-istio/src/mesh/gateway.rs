@@ -10,6 +10,8 @@
 //! | `diagnosis` | the object and the field that explain a missing listener, filter chain or virtual host |
 //! | `backend` | the same for a missing cluster |
 //! | `calls` | the gateways that serve a host, and a call for each route |
+//! | `sample` | a request that fulfils the conditions of a route |
+//! | `orphans` | the routes that attach nowhere, and the Gateways without a pod |
 
 pub(crate) mod attachment;
 pub(crate) mod backend;
@@ -17,6 +19,8 @@ pub mod calls;
 pub(crate) mod certificate;
 pub(crate) mod diagnosis;
 pub(crate) mod listener;
+pub mod orphans;
+mod sample;
 pub(crate) mod server;
 pub(crate) mod virtual_host;
 
@@ -69,7 +73,7 @@ impl ObjectField {
 
     /// Returns the kind as manifests have it.
     pub fn kind_name(&self) -> &'static str {
-        if self.kind == Kind::IstioGateway { "Gateway" } else { self.kind.name() }
+        self.kind.api_name()
     }
 }
 

@@ -225,7 +225,7 @@ impl Index {
         self.slices.for_service(service)
     }
 
-    pub(crate) fn pods_in(&self, namespace: &Name) -> impl Iterator<Item = &Arc<Pod>> {
+    pub fn pods_in(&self, namespace: &Name) -> impl Iterator<Item = &Arc<Pod>> {
         self.need_namespace(namespace);
         self.known_pods_in(namespace)
     }

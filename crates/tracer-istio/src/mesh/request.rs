@@ -21,6 +21,8 @@ pub struct RequestHead {
     pub is_http10: bool,
     /// The Host of a request inside the client's own TLS. Only a gateway that ends this TLS reads it.
     pub host_in_tls: Option<Name>,
+    /// Whether the client is assumed to have a certificate that a gateway with `MUTUAL` accepts.
+    pub has_client_certificate: bool,
 }
 
 /// A JSON Web Token.
@@ -64,6 +66,7 @@ impl Default for RequestHead {
             tokens: Vec::new(),
             is_http10: false,
             host_in_tls: None,
+            has_client_certificate: false,
         }
     }
 }

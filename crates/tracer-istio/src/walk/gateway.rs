@@ -237,7 +237,9 @@ impl<'a> GatewayProxy<'_, 'a> {
                 );
             }
             // No object shows whether the client has a certificate, so both paths are possible.
-            (Some(ServerTlsMode::Mutual), false) => {
+            (Some(ServerTlsMode::Mutual), false)
+                if !self.client.call.request.as_ref().is_some_and(|head| head.has_client_certificate) =>
+            {
                 fail(Cause::ClientCertificateMissing, mode, "the server needs a client certificate", out)
             }
             _ => {}

@@ -133,10 +133,12 @@ impl Injector {
     /// workload's namespace, or is `None` if they are unknown.
     pub fn create_pod(&self, manifest: &WorkloadManifest, name: &str, namespace: Option<&Labels>) -> DerivedPod {
         let (pod, annotations) = (manifest.instantiate(name), manifest.annotations.clone());
-        let mut draft = PodDraft { pod, annotations, doubts: Vec::new(), assumed: Vec::new() };
+        let mut draft = PodDraft { pod, annotations, doubts: manifest.doubts.clone(), assumed: Vec::new() };
         let namespace = self.describe_namespace(&manifest.key.namespace, namespace);
         let choice = (!draft.annotations.contains_key(STATUS)).then(|| self.choose_revision(&mut draft, &namespace));
+        let is_router = |container: &Container| container.proxy_role() == Some("router");
         let enrolment = match choice {
+            Some(Err(_)) if draft.pod.spec.containers.iter().any(is_router) => "the proxy of a gateway".to_owned(),
             None => "the proxy that its manifest contains".to_owned(),
             Some(Ok((revision, why))) => format!("{}, because {why}", self.inject(&mut draft, &revision)),
             Some(Err(why)) => match find_ambient_request(&draft.pod, &namespace) {

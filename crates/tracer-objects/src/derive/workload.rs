@@ -1,5 +1,6 @@
 //! Reads the manifest of a workload, and gives its pods the names, labels and owners that its controller would.
 
+use super::webhooks::InjectionDoubts;
 use crate::object::{self, Object, ObjectKind, OwnerReference};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -42,6 +43,8 @@ pub struct WorkloadManifest {
     pub(super) template: object::Pod,
     /// The annotations of the template that concern Istio.
     pub(super) annotations: BTreeMap<String, String>,
+    /// The reasons why the controller may make other pods than the template shows.
+    pub(super) doubts: InjectionDoubts,
 }
 
 /// A workload from which no pod can be derived.
@@ -122,6 +125,7 @@ impl WorkloadManifest {
                 &source["spec"]["subdomain"]
             }),
             annotations: read_annotations(source, &template),
+            doubts: Vec::new(),
             template,
             key,
         }))

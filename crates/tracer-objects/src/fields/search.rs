@@ -52,7 +52,7 @@ struct ValueSummary {
 struct SummaryVisitor(Option<&'static FieldRow>);
 
 /// Returns the hash FNV-1a of a text. Unlike the hashers of `std`, it stays the same in later releases.
-pub(super) fn digest(text: &str) -> u32 {
+pub(crate) fn digest(text: &str) -> u32 {
     text.bytes().fold(0x811c_9dc5, |hash, byte| mix(hash, byte.into()))
 }
 

@@ -5,13 +5,13 @@ mod kinds;
 mod rollout;
 
 pub(super) use kinds::{acts_on_mesh, is_unsimulated_group, may_be_policy};
-pub use kinds::{can_change_proxies_or_network, configures_gateway};
+pub use kinds::{can_change_proxies_or_network, extends_gateway};
 pub use rollout::{AppliedChange, ChangedWorkload};
 
 use super::source_object::describe_object;
 use super::{Duplicate, FactsError, FactsLocation, Mistake, ReadOptions, SourceObject, SourceObjects};
 use crate::IstioInstallation;
-use crate::derive::{InvalidWorkload, WorkloadManifest};
+use crate::derive::{GatewayDeployment, InvalidWorkload, WorkloadManifest};
 use crate::lower::{LowerError, ROUTE_IGNORED, lower};
 use crate::object::{ClusterEvent, ObjectKind, ObjectRef, TOO_LARGE, is_injector};
 use kinds::NamedKind;
@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use tracer_istio::gap::GapKind;
-use tracer_istio::mesh::facts::{Delta, Fact, Kind, ObjectKey, UnreadObject, UnreadValue, Workload};
+use tracer_istio::mesh::facts::{Delta, Fact, Kind, ObjectKey, SecretName, UnreadObject, UnreadValue, Workload};
 use tracer_istio::net::Name;
 use tracer_text::{object_name, phrase};
 
@@ -38,12 +38,18 @@ pub struct Manifests {
     /// The last manifest of each workload, by its namespace and the workload of its pods.
     workloads: BTreeMap<(Name, Workload), WorkloadManifest>,
     deleted_workloads: Vec<(Name, Workload)>,
+    gateways: BTreeMap<ObjectKey, GatewayDeployment>,
+    /// The deletions that name the kind `Gateway` without its group.
+    ambiguous_gateways: BTreeSet<ObjectKey>,
+    /// The Secrets that the change applies or announces.
+    pub secrets: BTreeMap<ObjectKey, SecretName>,
+    pub deleted_secrets: BTreeSet<ObjectKey>,
     /// The workloads whose containers all have the proxy's user or group ID.
     proxy_users: BTreeSet<(Name, Workload)>,
     /// The applied ConfigMaps without a mesh configuration. Each removes the one that it had before, if any.
     plain_config_maps: BTreeSet<ObjectKey>,
     /// The Services whose type has no node ports.
-    internal_services: Vec<ObjectKey>,
+    pub internal_services: Vec<ObjectKey>,
     /// The `serviceName` of each StatefulSet that has one.
     pub service_names: BTreeMap<ObjectKey, Name>,
     /// Whether `default` is the namespace of objects without one only because the user has chosen none.
@@ -181,6 +187,14 @@ impl Manifests {
         let object = if workload.is_some() && source.name().is_empty() { None } else { source.decode(istio)? };
         let delta = object.map(|object| lower(&ClusterEvent::Applied(Box::new(object)), istio)).transpose();
         let delta = delta.map_err(|error| ManifestError::Unnamed { place: place(), error })?.flatten();
+        let delta = match delta.as_ref().and_then(Delta::fact) {
+            Some(Fact::Secret(secret)) => {
+                self.secrets.insert(secret.key.clone(), secret.clone());
+                None
+            }
+            _ => delta,
+        };
+        self.gateways.extend(GatewayDeployment::read(&source.value).map(|own| (own.gateway.clone(), own)));
         let (kind, namespace) = (phrase(source.kind()), source.namespace());
         let name = || source.describe();
         if let Some(unread) = delta.as_ref().and_then(Delta::unread) {
@@ -216,6 +230,8 @@ impl Manifests {
         } else if source.is_fact() && kinds::configures_mesh(source) {
             // The facts lack the injector's templates, and the address of a webhook.
             self.add_unsimulated(&name(), GapScope::Cluster);
+        } else if extends_gateway(source) {
+            self.add_unsimulated(&name(), GapScope::of(namespace));
         }
         self.deltas.extend(delta);
         // The pods of a ReplicaSet or Job belong to its owner, which reverts a change.
@@ -282,12 +298,21 @@ impl Manifests {
                 if is_injector(name) {
                     self.add_unsimulated(&deletion(), GapScope::Marked);
                 }
+                // The bare name can mean either API, so the one that has such a Gateway counts.
+                if known == ObjectKind::IstioGateway && kind.trim_end_matches('s').eq_ignore_ascii_case("gateway") {
+                    self.ambiguous_gateways
+                        .insert(ObjectKey { namespace: object_name(namespace), name: object_name(name) });
+                }
                 if self.delete_fact(known, namespace, name, istio) {
                     return;
                 }
                 known.name().into()
             }
-            NamedKind::Harmless(known) => known.into(),
+            NamedKind::Harmless(known) => {
+                let key = ObjectKey { namespace: object_name(namespace), name: object_name(name) };
+                self.deleted_secrets.extend((known == "Secret").then_some(key));
+                known.into()
+            }
             NamedKind::Unsimulated => {
                 self.add_unsimulated(&deletion(), GapScope::of(namespace));
                 phrase(kind)

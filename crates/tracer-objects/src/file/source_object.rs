@@ -11,6 +11,7 @@ use crate::yaml::{AliasBudget, Content, Node, SyntaxError};
 use serde_json::Value;
 use serde_path_to_error::Track;
 use std::path::PathBuf;
+use tracer_istio::mesh::facts::Kind;
 
 /// Common kinds without a namespace that become no facts.
 const CLUSTER_SCOPED: [&str; 7] = [
@@ -167,6 +168,11 @@ impl SourceObject {
     /// Returns whether the objects of this kind can become facts.
     pub fn is_fact(&self) -> bool {
         ObjectKind::from_api(self.api_version(), self.kind()).is_some()
+    }
+
+    /// Returns the kind of the object's fact.
+    pub fn fact_kind(&self) -> Option<Kind> {
+        ObjectKind::from_api(self.api_version(), self.kind()).map(ObjectKind::fact_kind)
     }
 
     /// Returns a clean text such as `Service shop/web`.

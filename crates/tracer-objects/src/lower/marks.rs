@@ -1,7 +1,7 @@
 //! Lowers the fields, labels and annotations of an object that are unknown or not simulated.
 
 use super::values::to_name;
-use crate::fields::{lower_marks, mark_metadata, mark_variables};
+use crate::fields::{digest, lower_marks, mark_metadata, mark_variables};
 use crate::object::{ConfigMap, EmbeddedProxyConfig, Metadata, Object, Service};
 use std::net::IpAddr;
 use tracer_istio::mesh::facts::{FieldScope, UnsimulatedField};
@@ -28,9 +28,21 @@ pub(super) fn find_unsimulated(object: &Object) -> Vec<UnsimulatedField> {
         field.subject = labels.get("istio.io/rev").map(|revision| to_name(revision));
     }
     if let Object::Service(service) = object {
-        fields.extend(find_external_addresses(service));
+        fields.extend(find_external_addresses(service).chain(find_source_ranges(service)));
     }
     fields
+}
+
+/// Returns the mark for a load balancer that does not admit all clients.
+fn find_source_ranges(service: &Service) -> Option<UnsimulatedField> {
+    let ranges = &service.spec.load_balancer_source_ranges;
+    (!ranges.is_empty() && ranges.iter().all(|range| range.trim() != "0.0.0.0/0")).then(|| UnsimulatedField {
+        path: "spec.loadBalancerSourceRanges".into(),
+        is_known: true,
+        scope: FieldScope::Address,
+        digest: digest(&ranges.join(",")),
+        subject: None,
+    })
 }
 
 fn find_external_addresses(Service { spec, status, .. }: &Service) -> impl Iterator<Item = UnsimulatedField> {

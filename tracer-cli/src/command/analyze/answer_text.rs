@@ -79,12 +79,15 @@ fn write_finding<'f>(
     };
     writeln!(out, "{BOLD}{}:{BOLD:#} {label}: {title}{}", describe_place(place), describe_template(place))?;
     write_wrapped(message, "  ", columns, None, out)?;
-    for same in calls.chunk_by(|a, b| (&a.from, &a.host, a.port, &a.class) == (&b.from, &b.host, b.port, &b.class)) {
-        let FindingCall { from, host, port, class, .. } = &same[0];
+    for same in calls
+        .chunk_by(|a, b| (&a.from, &a.host, a.port, &a.path, &a.class) == (&b.from, &b.host, b.port, &b.path, &b.class))
+    {
+        let FindingCall { from, host, port, path, class, .. } = &same[0];
+        let path = path.as_deref().unwrap_or_default();
         let sends: Vec<&str> =
             same.iter().map(|call| if call.send == "none" { "server first" } else { &*call.send }).collect();
         let arrow = if class == "rejected" { "--X" } else { "--?" };
-        writeln!(out, "    {from} {arrow} {host}:{port} ({})", sends.join(" or "))?;
+        writeln!(out, "    {from} {arrow} {host}:{port}{path} ({})", sends.join(" or "))?;
     }
     if !explanation.is_empty() {
         write_wrapped(explanation, "  ", columns, None, out)?;

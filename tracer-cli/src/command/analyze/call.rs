@@ -50,6 +50,8 @@ pub(super) struct CallWay {
     /// The host as the client dials it, or `BY_IP`.
     pub(super) host: String,
     pub(super) wire: WireProtocol,
+    /// The path of a request that is derived from the route of a gateway.
+    pub(super) path: Option<String>,
     /// Whether the manifests show the method and the path of the request.
     pub(super) has_known_request: bool,
 }
@@ -114,6 +116,7 @@ impl Client {
                 client: self.clone(),
                 host: host.clone().unwrap_or_else(|| BY_IP.to_owned()),
                 wire: *wire,
+                path: None,
                 has_known_request: false,
             }
         };
@@ -153,7 +156,7 @@ impl WireProtocol {
         })
     }
 
-    fn of_declaration(protocol: Protocol) -> Option<Self> {
+    pub(super) fn of_declaration(protocol: Protocol) -> Option<Self> {
         match protocol {
             Protocol::Http | Protocol::HttpProxy => Some(Self::Http),
             Protocol::Http2 => Some(Self::Http2),

@@ -4,22 +4,25 @@ use super::chart::{describe_object, locate};
 use super::report::{AnalysisReport, list_names, new_finding};
 use crate::command::facts::{ClusterSnapshot, NOW};
 use serde_json::{Value, json};
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use tracer_api::{ManifestPlace, Severity};
 use tracer_istio::assumed::API_SERVER_ADDRESS;
 use tracer_istio::mesh::facts::{
-    ControlPlane, Delta, Fact, INJECTOR_NAME, Kind, Labels, MeshConfig, MeshConfigMap, Namespace, Node, ObjectKey,
+    ControlPlane, Delta, Fact, INJECTOR_NAME, Kind, Labels, MeshConfig, MeshConfigMap, Namespace, Node, ObjectKey, Pod,
     ServiceKind, Workload,
 };
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Name;
-use tracer_objects::derive::{self, STAND_IN_NAMESPACE, WorkloadManifest, has_mesh_label};
+use tracer_objects::derive::{self, GatewayDeployment, Injector, STAND_IN_NAMESPACE, WorkloadManifest, has_mesh_label};
 use tracer_objects::{ClusterEvent, IstioInstallation, ObjectKind, SourceObject, lower};
 use tracer_program::exit::CommandError;
 
 /// The two pods that stand for clients which the manifests do not contain.
 pub(super) const PLAIN_CLIENT: &str = "plain";
 pub(super) const MESHED_CLIENT: &str = "meshed";
+
+/// The start of the names of the pods that stand for the gateways which the manifests do not contain.
+pub(super) const ASSUMED_GATEWAY: &str = "assumed-gateway";
 
 /// The creation time of new objects. In a conflict, Istio prefers the older objects of the mesh.
 const CREATED: &str = "2100-01-01T00:00:00Z";
@@ -40,6 +43,8 @@ pub(super) fn deploy(
     let (mut facts, known_workloads) =
         mesh.unwrap_or_else(|| (ClusterSnapshot::new(synced(), Vec::new(), ""), Vec::new()));
     super::input::report_unused_objects(objects, &facts.index, report);
+    // One certificate makes all others of its namespace count as missing, but those of a cluster are never read.
+    let reads_secrets = facts.index.is_synced(Kind::Secret);
     let mut deltas = Vec::new();
     let mut workloads: Vec<Value> = Vec::new();
     let mut replaced: HashSet<(Name, Workload)> = HashSet::new();
@@ -53,6 +58,13 @@ pub(super) fn deploy(
             }
             Err(invalid) => report.add_unread(object, &invalid.to_string()),
             Ok(_) if is_derived => workloads.push(object.value.clone()),
+            Ok(_) if derive::is_gateway(&object.value) => {
+                let mut gateway = object.value.clone();
+                if has_mesh && gateway["metadata"].is_object() {
+                    gateway["metadata"]["uid"] = Value::Null;
+                }
+                workloads.push(gateway);
+            }
             Ok(_) => {}
         }
         // Only the Deployment of istiod is a fact of its own.
@@ -60,14 +72,25 @@ pub(super) fn deploy(
             deltas.extend(lower_object(object, istio, report)?);
         }
     }
+    deltas.retain(|delta| reads_secrets || !matches!(delta.fact(), Some(Fact::Secret(_))));
     let index = &mut facts.index;
     remove_replaced(index, &replaced, &deltas);
     for delta in deltas {
         let delta = merge_with_mesh(index, delta);
         index.apply(NOW, &delta);
     }
+    for deployment in workloads.iter().filter_map(GatewayDeployment::read) {
+        let service = deployment.update_service(index).filter(|_| deployment.is_deployed(index));
+        if let Some(service) = service.filter(|_| index.service(&deployment.workload.key).is_some()) {
+            remove_replaced(index, &HashSet::new(), std::slice::from_ref(&service));
+            index.apply(NOW, &service);
+        }
+    }
+    report.has_control_plane = index.has_control_plane();
     if !has_mesh {
         assume_mesh(index, replaced.iter().map(|(namespace, _)| namespace).collect(), istio, report);
+        let gateways = assume_gateways(index, &workloads, report);
+        workloads.extend(gateways);
     }
     workloads.extend(add_outside_clients(index));
     facts.complete(known_workloads.iter().map(|object| &object.value).chain(&workloads));
@@ -116,11 +139,9 @@ fn lower_object(
     istio: &IstioInstallation,
     report: &mut AnalysisReport,
 ) -> Result<Option<Delta>, CommandError> {
-    if !object.is_fact() {
-        return Ok(None);
-    }
     let mut dated = None;
-    if object.value["metadata"].is_object()
+    if object.is_fact()
+        && object.value["metadata"].is_object()
         && object.value["metadata"]["creationTimestamp"].is_null()
         && !matches!(object.kind(), "ConfigMap" | "Deployment")
     {
@@ -133,7 +154,15 @@ fn lower_object(
         report.add_unread(object, &error.to_string());
         None
     });
-    if let Some(unread) = delta.as_ref().and_then(Delta::unread) {
+    // The extensions of another vendor are no mistake, and `routes` reports such a route for a gateway of Istio.
+    let is_ignored_route = |fact: &Fact| match fact {
+        Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TCPRoute(route) | Fact::TLSRoute(route) => {
+            route.parents.is_empty() && route.rules.is_ignored()
+        }
+        _ => false,
+    };
+    if let Some(unread) = delta.as_ref().filter(|own| !own.fact().is_some_and(is_ignored_route)).and_then(Delta::unread)
+    {
         report.add_unread(object, &unread.to_string());
     }
     Ok(delta)
@@ -230,6 +259,41 @@ fn assume_mesh(index: &mut Index, namespaces: BTreeSet<&Name>, istio: &IstioInst
     if !assumed.is_empty() {
         report.assume(&format!("a mesh with {}; --kube or --facts use your own", assumed.join(", ")));
     }
+}
+
+/// Returns the manifest of a gateway's pod for each selector of Istio's Gateways, unless the manifests have a gateway.
+fn assume_gateways(index: &Index, workloads: &[Value], report: &mut AnalysisReport) -> Vec<Value> {
+    if index.istio_gateways().next().is_none() || report.has_control_plane {
+        return Vec::new();
+    }
+    let injector = Injector::new(index);
+    let manifests = workloads.iter().filter_map(|own| WorkloadManifest::read(own).ok()?);
+    let derive = |own: WorkloadManifest| {
+        injector.create_pod(&own, &own.key.name, index.namespace(&own.key.namespace).map(|own| &own.labels)).pod
+    };
+    let own: Vec<Pod> =
+        manifests.map(derive).chain(index.gateway_pods().map(|pod| Pod::clone(pod))).filter(Pod::is_gateway).collect();
+    let unserved =
+        index.istio_gateways().filter(|gateway| !own.iter().any(|pod| gateway.selector.selects(&pod.labels)));
+    let selectors: BTreeSet<BTreeMap<&str, &str>> = unserved
+        .map(|gateway| gateway.selector.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect())
+        .collect();
+    if selectors.is_empty() || own.iter().any(|pod| pod.gateway_name().is_none()) {
+        return Vec::new();
+    }
+    let namespace = index.mesh_config(None).root_namespace.as_str();
+    report.has_assumed_gateway = true;
+    report.assume(&format!(
+        "a gateway in namespace {namespace} has the labels that the Gateways select, and their ports"
+    ));
+    let write = |(at, mut labels): (usize, BTreeMap<&str, &str>)| {
+        labels.insert("sidecar.istio.io/inject", "false");
+        let metadata =
+            json!({"name": format!("{ASSUMED_GATEWAY}-{}", at + 1), "namespace": namespace, "labels": labels});
+        let spec = json!({"containers": [{"name": "istio-proxy", "args": ["proxy", "router"]}]});
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec})
+    };
+    selectors.into_iter().enumerate().map(write).collect()
 }
 
 /// Adds the node of the API server. Returns the manifests of the assumed clients.

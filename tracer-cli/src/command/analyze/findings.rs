@@ -5,6 +5,7 @@ use super::chart::{Chart, Place, locate};
 use super::deploy::{MESHED_CLIENT, PLAIN_CLIENT, assumed_client};
 use super::policies::has_open_rules;
 use super::report::{AnalysisReport, new_finding};
+use super::routes;
 use crate::command::facts::NOW;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -17,8 +18,8 @@ use tracer_istio::mesh::facts::Fact;
 use tracer_istio::mesh::index::{Attribution, Index};
 use tracer_istio::predict::predict;
 use tracer_istio::verdict::{Cause, Class, Reason, ReasonTrait, Verdict};
-use tracer_istio::walk::find_wire_connections;
 use tracer_istio::walk::outcome::{Call, CallSource, Caveat, Circumstances, ClientBytes};
+use tracer_istio::walk::{find_wire_connections, walk};
 
 /// The largest number of calls to one server for which a fix is planned. Planning takes quadratic time.
 const MAX_PLANNED: usize = 64;
@@ -59,7 +60,10 @@ pub(super) fn simulate(
         // A guess about the peers adds nothing where the manifests show how they call this port.
         let is_guess = call.check == "peers" && call.ways.iter().any(|way| way.host != first.host);
         let route = first.host.split_once('.').filter(|_| call.check == "peers").map_or(&*first.host, |(_, rest)| rest);
-        if !(is_guess && evident.contains(&port)) && seen.insert((port, route, first.wire, first.call.circumstances)) {
+        let request = first.call.request.as_ref().filter(|_| call.check == routes::CHECK);
+        if !(is_guess && evident.contains(&port))
+            && seen.insert((port, route, first.wire, first.call.circumstances, request))
+        {
             distinct.push(call);
         }
         if call.is_certain && call.ways.iter().all(|way| way.call.to == first.call.to) {
@@ -75,7 +79,7 @@ pub(super) fn simulate(
         if !failed_ports.insert((
             &first.way.client.name,
             &call.server,
-            &first.way.host,
+            (&first.way.host, &first.way.path),
             first.way.call.to,
             first.verdict.reason,
         )) {
@@ -131,7 +135,15 @@ fn judge<'c>(
         for caveat in explanation.caveats.iter().filter(|caveat| !matches!(caveat, Caveat::CutLifeline(_))) {
             report.add_caveat(is_gap(caveat, call, way, &explanation.verdict), caveat);
         }
-        is_sure &= is_sure_failure(index, way, &explanation, report.has_mesh);
+        if call.check == routes::CHECK {
+            let outcomes = walk(index, &way.call, NOW);
+            if outcomes.iter().all(routes::is_intended) {
+                continue;
+            }
+            is_sure &= outcomes.iter().any(|outcome| routes::is_sure_failure(index, outcome, report));
+        } else {
+            is_sure &= is_sure_failure(index, way, &explanation, report.has_mesh);
+        }
         let Explanation { verdict, steps, .. } = explanation;
         // In ambient mode, a policy that admits no client to the port of the tunnel keeps out the whole mesh.
         let lacks_tunnel = || {
@@ -168,6 +180,7 @@ fn judge<'c>(
 fn is_gap(caveat: &Caveat, call: &ImpliedCall, way: &CallWay, verdict: &Verdict) -> bool {
     let can_hide_error = call.is_certain && !way.client.is_assumed && verdict.class != Class::Rejected;
     match caveat.kind() {
+        _ if caveat.is_about_source_ranges() => false,
         GapKind::ServerFirst => can_hide_error && call.ways.iter().all(|own| own.wire != WireProtocol::ServerFirst),
         GapKind::Gateway | GapKind::NetworkPolicy | GapKind::Policies | GapKind::Server | GapKind::Unsimulated => {
             can_hide_error
@@ -263,10 +276,12 @@ fn describe_group(chart: &Chart<'_>, group: &FailureGroup<'_>, fix: &Fix, positi
     let general = verdict.text(false);
     let advice = positions[0].and_then(|position| fix.advice.get(position)).cloned().unwrap_or_default();
     let mut explanation = advice.explanation.unwrap_or_else(|| general.explanation.to_owned());
-    if matches!(
-        verdict.reason,
-        Some(Reason::AmbientPolicyDenied | Reason::AuthorizationDenied | Reason::NetworkPolicyDenied)
-    ) {
+    if matches!(call.check, routes::CHECK | "egress")
+        || matches!(
+            verdict.reason,
+            Some(Reason::AmbientPolicyDenied | Reason::AuthorizationDenied | Reason::NetworkPolicyDenied)
+        )
+    {
         explanation = format!("{explanation} ({decision})");
     }
     if !verdict.candidates.is_empty() {
@@ -282,6 +297,7 @@ fn describe_group(chart: &Chart<'_>, group: &FailureGroup<'_>, fix: &Fix, positi
         from: way.client.name.clone(),
         host: way.host.clone(),
         port: way.call.to.port,
+        path: way.path.clone(),
         send: way.wire.code().into(),
         class: verdict.class.code().into(),
     };
@@ -313,7 +329,7 @@ fn name_assumed_clients(text: &str, check: &str) -> String {
 
 /// Returns the change of the manifests for the change of a fact. Returns `None` if it would contain a placeholder.
 fn describe_change(chart: &Chart<'_>, change: &ObjectChange) -> Option<ManifestChange> {
-    let (kind, key) = (change.after.kind().name(), change.after.key());
+    let (kind, key) = (change.after.kind().api_name(), change.after.key());
     let fix = tracer_api::Fix::for_changes(std::slice::from_ref(change));
     let lowers_protection = fix.lowers_protection;
     if let (Some(Fact::Pod(before)), Fact::Pod(after)) = (&change.before, &change.after) {

@@ -9,15 +9,15 @@ use tracer_api::Gap;
 use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::net::Name;
-use tracer_objects::{Duplicate, SourceObject, can_change_proxies_or_network, configures_gateway, derive};
+use tracer_objects::{Duplicate, SourceObject, can_change_proxies_or_network, derive, extends_gateway};
 use tracer_text::object_name;
 
 /// The API groups whose objects make no pods. Objects of any other unread group may belong to an operator.
 const PASSIVE_GROUPS: [&str; 7] = ["", "apps", "autoscaling", "batch", "cert-manager.io", "policy", "extensions"];
 
 /// The kinds that become no facts, but from which calls are derived.
-const EVIDENCE_KINDS: [&str; 6] =
-    ["APIService", "Ingress", "PodMonitor", "Secret", "ServiceMonitor", "ValidatingWebhookConfiguration"];
+const EVIDENCE_KINDS: [&str; 5] =
+    ["APIService", "PodMonitor", "Secret", "ServiceMonitor", "ValidatingWebhookConfiguration"];
 
 /// Reports duplicates, wrapped and unknown objects, and unknown namespaces. `index` has the mesh without the manifests.
 pub(super) fn report_unused_objects(objects: &[SourceObject], index: &Index, report: &mut AnalysisReport) {
@@ -42,10 +42,16 @@ pub(super) fn report_unused_objects(objects: &[SourceObject], index: &Index, rep
         }
     }
     let of_gateways: Vec<String> =
-        objects.iter().filter(|object| configures_gateway(object)).map(describe_object).collect();
+        objects.iter().filter(|object| extends_gateway(object)).map(describe_object).collect();
     if !of_gateways.is_empty() {
-        let says = format!("the calls through a gateway are not simulated ({})", list_names(of_gateways.iter()));
+        let says = format!(
+            "the listeners and routes that these objects add to a gateway are not simulated: {}",
+            list_names(of_gateways.iter())
+        );
         report.add_gap_if(true, Gap::new(GapKind::Gateway, says));
+    }
+    for object in objects.iter().filter(|object| object.kind() == "Ingress" && !extends_gateway(object)) {
+        report.add_note("only the backends are checked, not the routes, of", &describe_object(object));
     }
     let declared =
         objects.iter().filter(|object| object.kind() == "Namespace").map(|object| object_name(object.name()));

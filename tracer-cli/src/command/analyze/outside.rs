@@ -140,8 +140,8 @@ fn plain_client(name: &str) -> Client {
 
 fn follow_ingress(chart: &Chart<'_>, index: &Index, at: usize) -> Vec<ImpliedCall> {
     let object = &chart.objects[at];
-    let (metadata, spec) = (&object.value["metadata"], &object.value["spec"]);
-    if spec["ingressClassName"] == "istio" || metadata["annotations"]["kubernetes.io/ingress.class"] == "istio" {
+    let spec = &object.value["spec"];
+    if tracer_objects::extends_gateway(object) {
         return Vec::new();
     }
     let paths = items(&spec["rules"]).flat_map(|rule| items(&rule["http"]["paths"]));

@@ -28,6 +28,9 @@ pub(super) struct AnalysisReport {
     pub(super) injected_namespaces: HashSet<String>,
     /// Whether the user's own mesh is among the facts.
     pub(super) has_mesh: bool,
+    /// Whether the manifests or the facts have istiod, and so probably its gateways too.
+    pub(super) has_control_plane: bool,
+    pub(super) has_assumed_gateway: bool,
 }
 
 /// Returns a finding without a call or a fix.
@@ -66,6 +69,8 @@ impl Default for AnalysisReport {
             subjects,
             injected_namespaces,
             has_mesh: false,
+            has_control_plane: false,
+            has_assumed_gateway: false,
         }
     }
 }
@@ -84,6 +89,10 @@ impl AnalysisReport {
 
     pub(super) fn has_findings(&self) -> bool {
         !self.findings.is_empty()
+    }
+
+    pub(super) fn has_gap(&self, kind: GapKind) -> bool {
+        self.coverage.gaps().iter().any(|gap| gap.code == kind.code())
     }
 
     pub(super) fn assume(&mut self, sentence: &str) {

@@ -68,6 +68,7 @@ impl CallQuestion {
             headers: self.headers.iter().filter(|(name, _)| !is_host_header(name)).map(to_header).collect(),
             tokens: Vec::new(),
             host_in_tls: self.find_host_in_tls(to),
+            has_client_certificate: false,
         };
         if is_grpc && request.headers.iter().all(|(name, _)| name != "content-type") {
             request.headers.push(("content-type".into(), "application/grpc".into()));

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::fmt::{self, Write};
 use tracer_api::{
     AllClear, CallImpact, Conclusion, Coverage, ImpactAnswer, ImpactBasis, ImpactCaller, ImpactFixes, ImpactGroup,
-    ImpactVerdict, ObjectImpact,
+    ImpactVerdict, ObjectImpact, RouteImpact,
 };
 
 /// The largest width of text, even in a wider terminal. Longer lines are hard to read.
@@ -58,7 +58,7 @@ pub(super) fn call_line(impact: &CallImpact) -> String {
 }
 
 fn write_answer(answer: &ImpactAnswer, coverage: &Coverage, columns: usize, out: &mut String) -> fmt::Result {
-    let ImpactAnswer { summary, change, cut_off, basis, groups, fixes, .. } = answer;
+    let ImpactAnswer { summary, change, cut_off, basis, groups, routes, fixes, .. } = answer;
     for ObjectImpact { object, action } in change {
         writeln!(out, "{object} {action}")?;
     }
@@ -87,10 +87,35 @@ fn write_answer(answer: &ImpactAnswer, coverage: &Coverage, columns: usize, out:
     if number > MAX_CAUSES {
         writeln!(out, "\n{} more: -o json has them all", count((number - MAX_CAUSES) as u64, "cause"))?;
     }
+    if !routes.is_empty() {
+        writeln!(out, "\n{BOLD}Routes of gateways{BOLD:#}, by calls from outside that are derived from them:")?;
+        list_routes(routes).iter().try_for_each(|line| write_wrapped(line, "  - ", columns, None, out))?;
+    }
     if let Some(fixes) = fixes {
-        write_fixes(fixes, coverage.conclude(!cut_off.is_empty()), columns, out)?;
+        let breaks_routes = routes.iter().any(|route| route.effect == "breaks");
+        write_fixes(fixes, coverage.conclude(!cut_off.is_empty() || breaks_routes), columns, out)?;
     }
     write_coverage(coverage, columns, out)
+}
+
+/// Returns a line for each of the first derived calls, and one that counts the others.
+pub(super) fn list_routes(routes: &[RouteImpact]) -> Vec<String> {
+    let describe =
+        |RouteImpact { effect, url, method, before, after, decided_by, diverted_to, route, .. }: &RouteImpact| {
+            let method = method.iter().filter(|own| **own != "GET").map(|own| format!("{own} ")).collect::<String>();
+            let change = match &**effect {
+                "breaks" if after.reason.is_none() && decided_by.is_none() => {
+                    "no gateway has this address and port any more".to_owned()
+                }
+                "breaks" => describe_reason(after.reason.as_ref(), after.cause.as_ref(), [], None),
+                _ => format!("{} -> {}", describe_verdict(before), describe_verdict(after)),
+            };
+            let diversion = diverted_to.as_ref().map(|to| format!(", DIVERTED to {to}")).unwrap_or_default();
+            format!("{effect}: {method}{url}: {change}{diversion} [{}]", decided_by.as_ref().unwrap_or(route))
+        };
+    let more = routes.len().saturating_sub(MAX_CAUSES);
+    let more = (more > 0).then(|| format!("and {more} more"));
+    routes.iter().take(MAX_CAUSES).map(describe).chain(more).collect()
 }
 
 fn find_section(group: &ImpactGroup) -> &str {
@@ -193,7 +218,7 @@ fn write_fixes(fixes: &ImpactFixes, conclusion: Conclusion, columns: usize, out:
     let result = match (breaks, undecided) {
         (0, 0) => match conclusion {
             Conclusion::Clear(all_clear) => promise_repair(all_clear),
-            Conclusion::Problems => "the pods above are still cut off".to_owned(),
+            Conclusion::Problems => "the pods or routes above are still affected".to_owned(),
             Conclusion::Incomplete => "the gaps below remain to be checked".to_owned(),
         },
         (0, left) => format!("the effect on {} is still unknown", count(*left, "connection")),

@@ -89,7 +89,8 @@ pub(super) fn evaluate_change(
     }
     let is_problem =
         |own: &EvaluatedConnection| own.change.as_ref().is_some_and(|change| guard.is_problem(own.effect, change));
-    let has_problems = !review.cut_off.is_empty() || connections.iter().any(is_problem);
+    let has_problems =
+        !review.cut_off.is_empty() || review.routes.has_problems(guard) || connections.iter().any(is_problem);
     let (conclusion, gaps) = (coverage.conclude(has_problems), coverage.gaps());
     let not_evaluated: Vec<String> = review.gaps.iter().map(|gap| gap.text.clone()).collect();
     let diverted = connections.iter().filter(|own| own.diversion().is_some()).count() as u64;
@@ -101,6 +102,8 @@ pub(super) fn evaluate_change(
             gaps.len(),
         ),
         unknown: list_limitations(&coverage, &not_evaluated),
+        route_calls: review.routes.0.len() as u64,
+        routes: review.routes.list_affected(),
         change: review.objects,
         cut_off: review.cut_off,
         not_evaluated,
@@ -155,6 +158,7 @@ fn summarize(effects: &BTreeMap<Code, u64>, diverted: u64, review: &ChangeReview
     let predicted = effects.values().sum::<u64>() - unpredicted;
     let connections = count(predicted, "connection");
     let outcome = match (predicted, find(Effect::Breaks), predicted - find(Effect::None), conclusion) {
+        (0, ..) if unpredicted == 0 && !review.routes.0.is_empty() => "no connection was seen".to_owned(),
         (0, ..) if unpredicted == 0 => "no connection was seen, so nothing can be predicted".to_owned(),
         (0, ..) => format!("the effect on {} cannot be predicted", count(unpredicted, "connection")),
         (_, _, affected, Conclusion::Clear(all_clear)) => reassure(all_clear, affected, &connections),
@@ -166,6 +170,7 @@ fn summarize(effects: &BTreeMap<Code, u64>, diverted: u64, review: &ChangeReview
         (!review.cut_off.is_empty()).then(|| "pods would be cut off from istiod or DNS".to_owned()),
         (!review.gaps.is_empty()).then(|| "a part of the change is not evaluated".to_owned()),
         Some(outcome),
+        review.routes.summarize(),
         (diverted > 0).then(|| format!("{diverted} would be diverted")),
         (predicted > 0 && unpredicted > 0).then(|| format!("{unpredicted} more cannot be predicted")),
     ];

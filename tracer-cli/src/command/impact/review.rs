@@ -2,14 +2,15 @@
 
 use super::groups::name_some;
 use super::restarts::find_partial_restarts;
+use super::routes::{RouteReview, find_blind_spots};
 use crate::command::facts::KnownNamespaces;
 use crate::names::{ObjectName, did_you_mean, near_matches};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use tracer_api::{Coverage, Gap, ObjectImpact};
 use tracer_istio::gap::GapKind;
 use tracer_istio::impact::{
-    CallChange, ChangedFacts, ChangedObject, Effect, EffectDoubt, LostIstiod, ObjectAction, TrackedCall, UsedIstiod,
-    is_unsimulated,
+    CallChange, ChangedFacts, ChangedObject, Effect, EffectDoubt, GatewayState, LostIstiod, ObjectAction, TrackedCall,
+    TrackedRoutes, UsedIstiod, is_unsimulated,
 };
 use tracer_istio::mesh::facts::{Delta, Fact, Kind, ObjectKey, Pod};
 use tracer_istio::mesh::index::Index;
@@ -40,6 +41,9 @@ pub(super) struct ChangeReview {
     namespaces: HashSet<Option<Name>>,
     /// The pods that change with their next restart.
     restarted: Vec<Pod>,
+    /// The calls that are derived from the routes of gateways. `evaluate` turns them into `routes`.
+    derived: Option<TrackedRoutes>,
+    pub(super) routes: RouteReview,
 }
 
 /// The effect of a change on a call.
@@ -69,19 +73,26 @@ impl ChangeReview {
         let may_lack_namespace =
             manifests.is_namespace_assumed && index.keys(Kind::Pod).iter().all(|key| key.namespace != "default");
         let mut crowded = find_crowded_routes(index, manifests);
+        // The calls of new routes need their predictions before the change, so the change is applied twice.
+        let before = GatewayState::new(index, as_of);
+        let after = GatewayState::new(manifests.apply(index, as_of).map_err(CommandError::input)?.facts.index(), as_of);
+        let derived = Some(TrackedRoutes::new(index, &before, &after, as_of));
         let applied = manifests.apply(index, as_of).map_err(CommandError::input)?;
         let AppliedChange { facts, workloads, gaps: workload_gaps, mut notes, restarted } = applied;
-        gaps.extend(workload_gaps);
+        let (gateway_gaps, gateway_notes) = find_blind_spots(&facts, manifests, [&before, &after]);
+        gaps.extend(workload_gaps.into_iter().chain(gateway_gaps));
+        notes.extend(gateway_notes);
         crowded.extend(find_crowded_routes(facts.index(), manifests));
         gaps.extend(crowded.into_iter().map(|(kind, key)| {
             let text = format!("{} {key} belongs to a Service that has more routes than are simulated", kind.name());
             ChangeGap::unread(text, GapScope::Namespace(key.namespace))
         }));
         // A new pod is among the workloads. Its fact has no address.
-        let is_listed =
-            |object: &&ChangedObject| object.kind != Kind::Pod || object.action != ObjectAction::NotEvaluated;
+        let is_listed = |object: &&ChangedObject| {
+            object.kind != Kind::Secret && (object.kind != Kind::Pod || object.action != ObjectAction::NotEvaluated)
+        };
         let facts_objects = facts.objects().iter().filter(is_listed);
-        let all = facts_objects.clone().map(|ChangedObject { kind, key, action }| (kind.name(), key, *action));
+        let all = facts_objects.clone().map(|ChangedObject { kind, key, action }| (kind.api_name(), key, *action));
         let all =
             all.chain(workloads.iter().map(|ChangedWorkload { kind, key, action }| (kind.as_str(), key, *action)));
         let to_scope = |namespace: &Name| (*namespace != root && !namespace.is_empty()).then(|| namespace.clone());
@@ -131,12 +142,38 @@ impl ChangeReview {
         let cut_off = cuts.filter(|cut| !was_cut.contains(&(cut.pod.clone(), cut.lifeline))).map(|cut| cut.to_string());
         let lost = istiods.iter().filter_map(|istiod| istiod.find_loss(&facts, |key| manifests.stops_deployment(key)));
         let cut_off = cut_off.chain(lost.map(|lost| describe_lost_istiod(&lost))).collect();
-        Ok((Self { objects, notes, gaps, cut_off, gap_by_namespace, namespaces, restarted }, facts))
+        Ok((
+            Self {
+                objects,
+                notes,
+                gaps,
+                cut_off,
+                gap_by_namespace,
+                namespaces,
+                restarted,
+                derived,
+                routes: RouteReview::default(),
+            },
+            facts,
+        ))
+    }
+
+    /// Evaluates the calls, and those that are derived from the routes of gateways.
+    pub(super) fn evaluate(&mut self, facts: &mut ChangedFacts<'_>, calls: &[&TrackedCall]) -> Vec<ReviewedCall> {
+        let Some(derived) = self.derived.take() else { return self.evaluate_calls(facts, calls) };
+        let all: Vec<&TrackedCall> = calls.iter().copied().chain(derived.calls()).collect();
+        let mut reviewed = self.evaluate_calls(facts, &all);
+        self.routes =
+            RouteReview(derived.judge(facts, reviewed.split_off(calls.len()).into_iter().map(|own| own.change)));
+        for (call, own) in calls.iter().zip(&mut reviewed).filter(|(call, _)| call.call.request.is_none()) {
+            call.leave_to_derived_calls(&mut own.change);
+        }
+        reviewed
     }
 
     /// Evaluates the calls. If pods change with their next restart, `facts` then has these pods, and each call gets
     /// the worst of its effects before, between and after the restarts.
-    pub(super) fn evaluate(&mut self, facts: &mut ChangedFacts<'_>, calls: &[&TrackedCall]) -> Vec<ReviewedCall> {
+    fn evaluate_calls(&mut self, facts: &mut ChangedFacts<'_>, calls: &[&TrackedCall]) -> Vec<ReviewedCall> {
         let at_once = |call: &&TrackedCall| ReviewedCall { change: call.evaluate(facts), awaits_restart: false };
         let mut reviewed: Vec<ReviewedCall> = calls.iter().map(at_once).collect();
         if !self.restarted.is_empty() {
@@ -219,6 +256,7 @@ impl ChangeReview {
     /// Adds the gaps and the notes of the change itself.
     pub(super) fn cover(&self, coverage: &mut Coverage) {
         coverage.extend(self.gaps.iter().map(|gap| Gap::new(gap.kind, &gap.text)));
+        self.routes.cover(coverage);
         self.notes.iter().for_each(|note| coverage.add_note(GapKind::Change, note));
     }
 }
@@ -249,7 +287,7 @@ fn find_unknown_namespaces<'f>(
     let describe = |kind: &str, key: &ObjectKey, has_pods| (key.namespace.clone(), format!("{kind} {key}"), has_pods);
     let created = workloads.iter().filter(|own| own.action == ObjectAction::Created);
     let objects = created.map(|own| describe(&own.kind, &own.key, true));
-    let objects = objects.chain(applied.map(|fact| describe(fact.kind().name(), &fact.key(), false)));
+    let objects = objects.chain(applied.map(|fact| describe(fact.kind().api_name(), &fact.key(), false)));
     let unknown = known.find_unknown(objects).into_iter();
     let gaps = unknown.map(|namespace| ChangeGap {
         text: namespace.to_string(),
@@ -290,7 +328,7 @@ fn find_typos(facts: &ChangedFacts<'_>, workloads: &[ChangedWorkload], namespace
     let objects = facts.objects().iter().filter(|own| own.action == ObjectAction::NotFound);
     let objects = objects.filter_map(|ChangedObject { kind, key, .. }| {
         if *kind != Kind::Namespace {
-            return describe(kind.name(), key, index.keys(*kind));
+            return describe(kind.api_name(), key, index.keys(*kind));
         }
         let similar = namespaces.find_similar(&key.name)?;
         let text = format!("Namespace {key} is not among the facts (did you mean {similar}?)");
@@ -308,8 +346,7 @@ fn find_crowded_routes(index: &Index, manifests: &Manifests) -> BTreeSet<(Kind, 
         Delta::Remove(kind, key) => Some((*kind, key.clone())),
         _ => delta.fact().map(|fact| (fact.kind(), fact.key())),
     });
-    let is_route = |kind: Kind| matches!(kind, Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute);
-    objects.filter(|(kind, key)| is_route(*kind) && index.is_route_past_limit(*kind, key)).collect()
+    objects.filter(|(kind, key)| kind.is_route() && index.is_route_past_limit(*kind, key)).collect()
 }
 
 /// Returns a gap for each namespace in ambient mode whose manifest lacks the label for it.

@@ -3,10 +3,11 @@
 use super::ObjectField;
 use super::attachment::{check_attachment, is_isolated};
 use super::listener::{ChainFilter, PortListener};
+use super::sample::{RequestSample, build_request};
 use super::server::{Server, ServiceTarget, find_servers, find_service_targets};
-pub use super::server::{find_controller, is_of_istio};
+pub use super::server::{find_controller, find_gateways, is_of_istio};
 use super::virtual_host::{find_gateway_host, list_matches, route_field};
-use crate::mesh::facts::{HttpMatch, Kind, ObjectKey, Pod, ServerTlsMode, StringMatch};
+use crate::mesh::facts::{Kind, ObjectKey, Pod, RouteDestination, ServerTlsMode};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::hosts::is_subset_of;
 use crate::mesh::index::Index;
@@ -61,14 +62,12 @@ pub struct RouteCall {
     pub url: String,
     /// Whether the call fulfils the route's conditions. It may miss a regular expression or a claim of a token.
     pub is_exact: bool,
-}
-
-/// Returns one pod of each gateway, a ready one if possible.
-pub fn find_gateways(index: &Index) -> Vec<&Arc<Pod>> {
-    let mut pods: Vec<_> = index.gateway_pods().filter(|pod| !pod.ips.is_empty()).collect();
-    pods.sort_by_key(|pod| (&pod.key.namespace, &pod.workload, !pod.ready, &pod.key.name));
-    pods.dedup_by_key(|pod| (&pod.key.namespace, &pod.workload));
-    pods
+    /// The regular expressions among these conditions.
+    pub expressions: Vec<Name>,
+    /// The same call with a longer path and another method, as far as the route takes them too.
+    pub wider: Option<(Call, String)>,
+    /// The hosts of the route's destinations.
+    pub backends: Vec<Name>,
 }
 
 /// Returns the gateways that come closest to serving a normalized host on a port. The result is empty if no object of
@@ -217,13 +216,28 @@ impl<'a> ServerDoor<'a> {
         for host in self.find_hosts(routes) {
             if server.reads_http() {
                 for (route, matched) in list_matches(&self.scope, server, routes) {
-                    let (head, is_exact) = matched.map_or((RequestHead::default(), true), build_request);
-                    let head = if kind == Kind::GRPCRoute { as_grpc(head) } else { head };
+                    let RequestSample { head, wider, is_exact, expressions } = build_request(matched);
                     let field = route_field(self.scope.index, routes, Some(route), ["", ""]);
-                    calls.push(RouteCall { is_exact, ..self.build_call(&host, head, field) });
+                    let build = |head| {
+                        self.build_call(
+                            &host,
+                            if kind == Kind::GRPCRoute { as_grpc(head) } else { head },
+                            field.clone(),
+                        )
+                    };
+                    let wider = wider.map(build).map(|own| (own.call, own.url));
+                    calls.push(RouteCall {
+                        is_exact,
+                        expressions,
+                        wider,
+                        backends: list_backends(&route.route),
+                        ..build(head)
+                    });
                 }
             } else if !routes.tcp.is_empty() || !routes.tls.is_empty() {
-                calls.push(self.build_call(&host, RequestHead::default(), ObjectField::new(kind, key, "")));
+                let backends = list_backends(routes.tcp.iter().chain(&routes.tls).flat_map(|route| &route.route));
+                let field = ObjectField::new(kind, key, "");
+                calls.push(RouteCall { backends, ..self.build_call(&host, RequestHead::default(), field) });
             }
         }
     }
@@ -249,6 +263,7 @@ impl<'a> ServerDoor<'a> {
             (Some(_), false) => ("tls", 0, ClientBytes::hello(Some(host.clone()))),
         };
         head.host_in_tls = (scheme == "https").then(|| host.clone());
+        head.has_client_certificate = server.tls_mode() == Some(ServerTlsMode::Mutual);
         let port = if self.to.port == usual_port { String::new() } else { format!(":{}", self.to.port) };
         let url = format!("{scheme}://{host}{port}{}", if server.reads_http() { &head.path } else { "" });
         let (from, request) = (CallSource::Ip(OUTSIDE_CLIENT), Some(Arc::new(head)));
@@ -260,35 +275,18 @@ impl<'a> ServerDoor<'a> {
             route,
             url,
             is_exact: true,
+            expressions: Vec::new(),
+            wider: None,
+            backends: Vec::new(),
         }
     }
+}
+
+fn list_backends<'d>(destinations: impl IntoIterator<Item = &'d RouteDestination>) -> Vec<Name> {
+    destinations.into_iter().map(|destination| destination.host.clone()).collect()
 }
 
 fn as_grpc(mut head: RequestHead) -> RequestHead {
     head.headers.push(("content-type".into(), "application/grpc".into()));
     RequestHead { method: "POST".into(), ..head }
-}
-
-/// Returns a request for a match, and whether it is sure to fulfil the match.
-fn build_request(matched: &HttpMatch) -> (RequestHead, bool) {
-    let mut is_exact = !matched.has_unread_condition && matched.authority.is_none();
-    let mut sample = |condition: &StringMatch| -> Name {
-        let value = match condition {
-            StringMatch::Exact(text) | StringMatch::Prefix(text) | StringMatch::PathPrefix(text) => text.clone(),
-            StringMatch::Regex(regex) => crate::mesh::request::find_literal_start(regex).into(),
-            StringMatch::Present => "1".into(),
-        };
-        is_exact &= condition.matches(Some(&value)) == Some(true);
-        value
-    };
-    let path = matched.uri.as_ref().map(&mut sample).filter(|path| path.starts_with('/')).unwrap_or_else(|| "/".into());
-    let query: Vec<_> = matched.query_params.iter().map(|(name, value)| format!("{name}={}", sample(value))).collect();
-    let head = RequestHead {
-        method: matched.method.as_ref().map_or_else(|| "GET".into(), &mut sample),
-        path: if query.is_empty() { path } else { format!("{path}?{}", query.join("&")).into() },
-        headers: matched.headers.iter().map(|(name, value)| (name.clone(), sample(value))).collect(),
-        ..RequestHead::default()
-    };
-    let has_claims = head.headers.iter().any(|(name, _)| name.starts_with('@'));
-    (head, is_exact && !has_claims)
 }

@@ -3,9 +3,11 @@
 
 use super::ObjectField;
 use super::attachment::is_granted;
-use super::server::Server;
-use crate::mesh::facts::{Kind, ListenerStatus, ObjectKey};
+use super::server::{Server, find_gateways, find_servers, find_service_targets};
+use crate::mesh::facts::{Kind, ListenerStatus, ObjectKey, Pod};
+use crate::mesh::index::Index;
 use crate::mesh::proxy_scope::ProxyScope;
+use crate::net::Ktime;
 
 /// What the facts show about the certificate of a server.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,11 +32,8 @@ pub(crate) fn check_certificate(scope: &ProxyScope<'_>, server: Server<'_>) -> C
         return Certificate::Present;
     }
     let Some(listener) = server.as_listener() else {
-        // The gateway looks for the Secret beside its pod, and not beside the Gateway. It needs every one of them.
-        let names = server.as_istio().and_then(|own| own.tls.as_ref()).into_iter().flat_map(|tls| &tls.credentials);
-        let keys = names.filter(|name| !name.contains('/'));
-        let keys = keys.map(|name| ObjectKey { namespace: scope.proxy.key.namespace.clone(), name: name.clone() });
-        let states = keys.map(|key| find_secret(scope, &key));
+        // The gateway needs every one of them.
+        let states = list_credentials(scope.proxy, server).map(|key| find_secret(scope, &key));
         return states.max_by_key(rank_trouble).unwrap_or(Certificate::Present);
     };
     let from = (Kind::Gateway, &*server.gateway().1.namespace);
@@ -52,6 +51,28 @@ pub(crate) fn check_certificate(scope: &ProxyScope<'_>, server: Server<'_>) -> C
     // One valid certificate is enough for a listener (`buildTLS`).
     let states = listener.tls.iter().flat_map(|tls| &tls.certificates).map(check);
     states.min_by_key(rank_trouble).unwrap_or(Certificate::Present)
+}
+
+/// Returns the Secrets that the gateways need, each with its Gateway.
+pub(crate) fn list_certificates(index: &Index, as_of: Ktime) -> Vec<(ObjectField, ObjectKey)> {
+    let mut all = Vec::new();
+    for pod in find_gateways(index) {
+        let servers = find_servers(&ProxyScope::new(index, pod, as_of), &find_service_targets(index, pod));
+        for server in servers.into_iter().filter(|server| server.ends_tls()) {
+            let ((kind, key), tls) = (server.gateway(), server.as_listener().and_then(|own| own.tls.as_ref()));
+            let secrets = list_credentials(pod, server).chain(tls.into_iter().flat_map(|tls| tls.certificates.clone()));
+            all.extend(secrets.map(|secret| (ObjectField::new(kind, key, ""), secret)));
+        }
+    }
+    all
+}
+
+/// Returns the Secrets of a server of Istio's Gateway. The gateway looks for them beside its pod, not beside the Gateway.
+fn list_credentials(pod: &Pod, server: Server<'_>) -> impl Iterator<Item = ObjectKey> {
+    let names = server.as_istio().and_then(|own| own.tls.as_ref()).into_iter().flat_map(|tls| &tls.credentials);
+    names
+        .filter(|name| !name.contains('/'))
+        .map(|name| ObjectKey { namespace: pod.key.namespace.clone(), name: name.clone() })
 }
 
 fn rank_trouble(certificate: &Certificate) -> u8 {

@@ -8,6 +8,7 @@ use crate::mesh::protocol::Protocol;
 use crate::mesh::proxy_scope::{ProxyScope, is_discovered};
 use crate::mesh::registry::RegistryService;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// The controller of the class `istio`.
 const CONTROLLER: &str = "istio.io/gateway-controller";
@@ -200,6 +201,14 @@ fn has_service(index: &Index, gateway: &Gateway, service: &RegistryService) -> b
     let namespace = &gateway.key.namespace;
     service.key.namespace == *namespace
         && gateway.services.iter().any(|name| index.domain().resolve_short_name(name, namespace) == service.hostname)
+}
+
+/// Returns one pod of each gateway, a ready one if possible.
+pub fn find_gateways(index: &Index) -> Vec<&Arc<Pod>> {
+    let mut pods: Vec<_> = index.gateway_pods().filter(|pod| !pod.ips.is_empty()).collect();
+    pods.sort_by_key(|pod| (&pod.key.namespace, &pod.workload, !pod.ready, &pod.key.name));
+    pods.dedup_by_key(|pod| (&pod.key.namespace, &pod.workload));
+    pods
 }
 
 /// Returns the ports of the Services in front of a pod, the oldest Service first.

@@ -122,7 +122,7 @@ impl Index {
         self.gateways.ingresses.iter().map(AsRef::as_ref)
     }
 
-    pub(crate) fn secrets(&self) -> impl Iterator<Item = &SecretName> {
+    pub fn secrets(&self) -> impl Iterator<Item = &SecretName> {
         self.gateways.secrets.iter().map(AsRef::as_ref)
     }
 

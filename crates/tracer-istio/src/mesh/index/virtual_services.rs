@@ -57,7 +57,7 @@ const MAX_ROUTES_PER_PARENT: usize = 256;
 
 impl Index {
     /// Returns the VirtualServices to which a VirtualService delegates.
-    pub(crate) fn delegates_of(&self, root: &ObjectKey) -> &[ObjectKey] {
+    pub fn delegates_of(&self, root: &ObjectKey) -> &[ObjectKey] {
         self.virtual_services.delegates.get(root).map_or(&[], Vec::as_slice)
     }
 

@@ -99,6 +99,11 @@ impl Caveat {
         }
     }
 
+    /// Returns whether the caveat is only that a load balancer admits some clients and not others.
+    pub fn is_about_source_ranges(&self) -> bool {
+        matches!(self, Self::Field { field, .. } if field.path == "spec.loadBalancerSourceRanges")
+    }
+
     /// Returns what the caveat is about, if each pod of a call can have one about the same thing.
     pub fn shared_subject(&self) -> Option<String> {
         match self {

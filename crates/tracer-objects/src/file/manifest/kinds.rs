@@ -194,19 +194,16 @@ fn mutates_mesh(object: &SourceObject) -> bool {
     is_mutation && ["istio.io", "istio-injection"].iter().any(|word| spec.to_string().contains(word))
 }
 
-/// Returns whether an object is a Gateway other than a waypoint's, or has routes for one.
-pub fn configures_gateway(object: &SourceObject) -> bool {
-    let items = |field: &str| object.value["spec"][field].as_array().into_iter().flatten();
-    match (object.group(), object.kind()) {
-        ("networking.istio.io" | "gateway.networking.k8s.io", "Gateway") => {
-            object.value["spec"]["gatewayClassName"] != "istio-waypoint"
-        }
-        ("networking.istio.io", "VirtualService") => items("gateways").any(|name| name != "mesh"),
-        ("gateway.networking.k8s.io", _) => {
-            items("parentRefs").any(|parent| !matches!(parent["kind"].as_str(), Some("Service" | "ServiceEntry")))
-        }
-        _ => false,
+/// Returns whether an object gives a gateway listeners or routes that are not simulated: a ListenerSet, a route for one,
+/// or an Ingress of Istio's class.
+pub fn extends_gateway(object: &SourceObject) -> bool {
+    let is_set = |kind: &str| kind.ends_with("ListenerSet");
+    let (annotations, spec) = (&object.value["metadata"]["annotations"], &object.value["spec"]);
+    if (object.group(), object.kind()) == ("networking.k8s.io", "Ingress") {
+        return spec["ingressClassName"] == "istio" || annotations["kubernetes.io/ingress.class"] == "istio";
     }
+    let mut parents = spec["parentRefs"].as_array().into_iter().flatten().filter_map(|parent| parent["kind"].as_str());
+    object.group().starts_with("gateway.networking.") && (is_set(object.kind()) || parents.any(is_set))
 }
 
 /// Returns whether the DaemonSet with this name carries the traffic of other pods.

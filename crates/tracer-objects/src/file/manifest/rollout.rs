@@ -1,15 +1,16 @@
 //! Applies a change to the facts, with its workloads as they will be after their rollouts.
 
 use super::{ChangeGap, GapScope, Manifests};
-use crate::derive::{DerivedPod, Injector, MAX_STATEFUL_PODS, WorkloadManifest};
+use crate::derive::{DerivedPod, GatewayDeployment, Injector, MAX_STATEFUL_PODS, WorkloadManifest};
 use serde_json::json;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use tracer_istio::assumed::AssumedAddresses;
 use tracer_istio::impact::{ChangedFacts, InvalidChange, ObjectAction};
 use tracer_istio::mesh::facts::{
     Delta, Enrolment, Fact, Kind, Labels, ObjectKey, Pod, SidecarProxy, UnreadObject, Workload,
 };
+use tracer_istio::mesh::gateway::calls::is_of_istio;
 use tracer_istio::mesh::index::{Index, PodIdentity};
 use tracer_istio::net::{Ktime, Name};
 
@@ -70,13 +71,36 @@ impl Manifests {
             Delta::Remove(Kind::MeshConfig, key) => self.plain_config_maps.contains(key) && !configured.contains(key),
             _ => false,
         };
-        let deltas: Vec<Delta> = self.deltas.iter().filter(|delta| !is_harmless(delta)).cloned().collect();
+        let deltas = self.deltas.iter().filter(|delta| !is_harmless(delta)).map(|delta| match delta {
+            Delta::Remove(Kind::IstioGateway, key)
+                if self.ambiguous_gateways.contains(key) && index.gateway(key).is_some() =>
+            {
+                Delta::Remove(Kind::Gateway, key.clone())
+            }
+            other => other.clone(),
+        });
+        // One certificate would make all others of its namespace count as missing, unless the facts have those too.
+        let known: HashSet<&Name> =
+            index.secrets().filter(|own| own.is_certificate).map(|own| &own.key.namespace).collect();
+        let secrets = self.secrets.values().filter(|secret| known.contains(&secret.key.namespace));
+        let deltas: Vec<Delta> =
+            deltas.chain(secrets.map(|own| Delta::Upsert(Box::new(Fact::Secret(own.clone()))))).collect();
+        let deployed = find_deployed_gateways(index);
         let mut facts = ChangedFacts::new(index, &deltas, as_of)?;
+        let gateways: Vec<_> = self.gateways.values().filter(|own| own.is_deployed(facts.index())).collect();
+        let remaining = find_deployed_gateways(facts.index());
+        let undeployed: Vec<&ObjectKey> = deployed.difference(&remaining).collect();
+        let services = undeployed.iter().map(|key| Delta::Remove(Kind::Service, ObjectKey::clone(key)));
+        let services: Vec<Delta> =
+            services.chain(gateways.iter().filter_map(|own| own.update_service(facts.index()))).collect();
+        facts.apply(&services)?;
         for service in &self.internal_services {
             facts.drop_node_ports(service);
         }
         let new_injector = old_injector.follow_change(facts.index());
-        let concerns_pods = self.has_workloads() || !namespaces.is_empty() || new_injector.is_some();
+        let concerns_gateways = !gateways.is_empty() || !undeployed.is_empty();
+        let concerns_pods =
+            self.has_workloads() || concerns_gateways || !namespaces.is_empty() || new_injector.is_some();
         let mut pods = if concerns_pods { group_pods(facts.index()) } else { PodsByWorkload::new() };
         let mut rollouts = Rollouts {
             index: facts.index(),
@@ -107,6 +131,11 @@ impl Manifests {
             let action = rollouts.roll_out(manifest, &pods.remove(id).unwrap_or_default());
             workloads.push(ChangedWorkload { kind: manifest.kind.into(), key: manifest.key.clone(), action });
         }
+        for ObjectKey { namespace, name } in undeployed {
+            rollouts
+                .delete(&(namespace.clone(), Workload { kind: "Deployment".into(), name: name.clone() }), &mut pods);
+        }
+        workloads.extend(gateways.into_iter().filter_map(|deployment| rollouts.deploy_gateway(deployment)));
         let restarted = rollouts.find_restarted(&namespaces, new_injector.is_some(), &pods);
         if let Some(setting) = old_injector.find_lost_setting(rollouts.injector) {
             let text = format!("the change turns off {setting}, and the effect on restarted pods is not simulated");
@@ -122,6 +151,13 @@ impl Manifests {
         facts.set_left_out_of_pods(&left_out);
         Ok(AppliedChange { facts, workloads, gaps, notes, restarted })
     }
+}
+
+/// Returns the names of the Deployments and Services that istiod creates for Gateways.
+fn find_deployed_gateways(index: &Index) -> BTreeSet<ObjectKey> {
+    let gateways = index.gateways().filter(|gateway| gateway.is_managed && is_of_istio(index, gateway));
+    let names = gateways.flat_map(|gateway| gateway.services.iter().map(|name| (&gateway.key.namespace, name)));
+    names.map(|(namespace, name)| ObjectKey { namespace: namespace.clone(), name: name.clone() }).collect()
 }
 
 fn group_pods(index: &Index) -> PodsByWorkload {
@@ -140,6 +176,22 @@ impl Rollouts<'_> {
         let own = pods.remove(id)?;
         self.deleted.extend(own.iter().map(|pod| pod.key.clone()));
         Some(own)
+    }
+
+    /// Creates or updates the pods of a Gateway. Returns `None` if they stay the same.
+    fn deploy_gateway(&mut self, deployment: &GatewayDeployment) -> Option<ChangedWorkload> {
+        let GatewayDeployment { gateway, workload, .. } = deployment;
+        let is_own = |pod: &&Arc<Pod>| pod.gateway_name() == Some(&gateway.name) && !self.deleted.contains(&pod.key);
+        let running: Vec<_> = self.index.pods_in(&gateway.namespace).filter(is_own).collect();
+        let action = if running.is_empty() {
+            self.roll_out(workload, &[])
+        } else {
+            let updated = running.into_iter().map(|pod| (deployment.update_pod(pod), pod));
+            let before = self.pods.len();
+            self.pods.extend(updated.filter(|(new, old)| new != &***old).map(|(new, _)| new));
+            (self.pods.len() > before).then_some(ObjectAction::Configured)?
+        };
+        Some(ChangedWorkload { kind: workload.kind.into(), key: workload.key.clone(), action })
     }
 
     fn roll_out(&mut self, manifest: &WorkloadManifest, current: &[Arc<Pod>]) -> ObjectAction {

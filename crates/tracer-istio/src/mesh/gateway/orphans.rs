@@ -1,0 +1,153 @@
+//! The Gateways and routes for which `calls` derives no call, with the reason.
+
+use super::ObjectField;
+use super::attachment::{
+    Detachment, check_attachment, find_generating_gateway, find_source, resolve_gateway_name, shares_host,
+};
+use super::diagnosis::{Diagnosis, explain_detachment};
+use super::server::{Server, find_controller, find_gateways, find_servers, find_service_targets, is_of_istio};
+use super::virtual_host::has_http_routes;
+use crate::mesh::facts::{Gateway, Kind, ObjectKey};
+use crate::mesh::gateway_api::HostRoutes;
+use crate::mesh::hosts::hosts_overlap;
+use crate::mesh::index::Index;
+use crate::mesh::proxy_scope::ProxyScope;
+use crate::net::{Ktime, Name};
+use crate::verdict::Cause;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+/// A Gateway that no simulated pod serves, or a route that one of its Gateways does not take.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Orphan {
+    /// The Gateway or the route, with the field that names its pods or its Gateways.
+    pub object: ObjectField,
+    pub gateway: (Kind, ObjectKey),
+    pub fault: OrphanFault,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub enum OrphanFault {
+    /// The Gateway has no pod among the facts.
+    NoPod,
+    /// The Gateway is not among the facts. `namesake` has its name in another namespace or in the other API.
+    UnknownGateway { namesake: Option<(Kind, ObjectKey)> },
+    /// The Gateway has this class, which is not that of Istio's ingress and egress gateways.
+    OtherClass(Name),
+    /// No server of the Gateway takes the route, because of `field`.
+    Detached { cause: Cause, field: ObjectField, detail: String },
+}
+
+/// The servers of each Gateway that has a pod, each with the scope of such a pod.
+type ServedGateways<'a> = BTreeMap<(Kind, ObjectKey), Vec<(ProxyScope<'a>, Server<'a>)>>;
+
+/// Returns whether a Gateway of the Gateway API is a waypoint.
+pub(crate) fn is_waypoint(index: &Index, gateway: &Gateway) -> bool {
+    find_controller(index, gateway) == Some("istio.io/mesh-controller")
+}
+
+/// Returns the orphans, the Gateways first.
+pub fn find_orphans(index: &Index, as_of: Ktime) -> Vec<Orphan> {
+    let mut served = ServedGateways::new();
+    for pod in find_gateways(index) {
+        let scope = ProxyScope::new(index, pod, as_of);
+        for server in find_servers(&scope, &find_service_targets(index, pod)) {
+            let (kind, key) = server.gateway();
+            served.entry((kind, key.clone())).or_default().push((scope, server));
+        }
+    }
+    let of_istio = index.istio_gateways().map(|own| ((Kind::IstioGateway, own.key.clone()), Some(OrphanFault::NoPod)));
+    let of_api = index.gateways().map(|own| {
+        let fault =
+            if is_of_istio(index, own) { OrphanFault::NoPod } else { OrphanFault::OtherClass(own.class.clone()) };
+        ((Kind::Gateway, own.key.clone()), Some(fault).filter(|_| !is_waypoint(index, own)))
+    });
+    // Each Gateway, with its fault if it has no pod.
+    let known: BTreeMap<_, _> = of_istio.chain(of_api).collect();
+    let by_name: BTreeMap<_, _> = known.keys().map(|gateway| (&gateway.1.name, gateway)).collect();
+    let mut orphans = Vec::new();
+    for ((kind, key), fault) in known.iter().filter(|(gateway, _)| !served.contains_key(gateway)) {
+        let path = if *kind == Kind::Gateway { "spec.gatewayClassName" } else { "spec.selector" };
+        let (object, gateway) = (ObjectField::new(*kind, key, path), (*kind, key.clone()));
+        orphans.extend(fault.clone().map(|fault| Orphan { object, gateway, fault }));
+    }
+    let all: BTreeMap<_, _> = index.routes_of_gateways().map(|routes| (routes.object(), routes)).collect();
+    for ((kind, key), routes) in all {
+        let path = if routes.is_gateway_api() { "spec.parentRefs" } else { "spec.gateways" };
+        for gateway in list_named(index, routes) {
+            let fault = match (served.get(&gateway), known.get(&gateway)) {
+                (Some(servers), _) => find_detachment(servers, routes),
+                (None, Some(fault)) => fault.clone(),
+                (None, None) => {
+                    Some(OrphanFault::UnknownGateway { namesake: by_name.get(&gateway.1.name).copied().cloned() })
+                }
+            };
+            orphans.extend(fault.map(|fault| Orphan { object: ObjectField::new(kind, key, path), gateway, fault }));
+        }
+    }
+    orphans
+}
+
+/// Returns the Gateways that routes name.
+fn list_named(index: &Index, routes: &HostRoutes) -> BTreeSet<(Kind, ObjectKey)> {
+    if let Some((_, route)) = find_source(index, routes) {
+        return route.gateways.iter().map(|parent| (Kind::Gateway, parent.key.clone())).collect();
+    }
+    let resolve = |name: &Name| {
+        let (namespace, name) = resolve_gateway_name(name, &routes.key.namespace);
+        let (kind, name) = find_generating_gateway(name).map_or((Kind::IstioGateway, name), |own| (Kind::Gateway, own));
+        (kind, ObjectKey { namespace: namespace.into(), name: name.into() })
+    };
+    routes.gateways.iter().filter(|name| **name != "mesh").map(resolve).collect()
+}
+
+/// Returns why the server that comes closest does not take the routes. Returns `None` if one takes them.
+fn find_detachment<'a>(servers: &[(ProxyScope<'a>, Server<'a>)], routes: &'a HostRoutes) -> Option<OrphanFault> {
+    let mut closest: Option<(_, _, _)> = None;
+    for (scope, server) in servers {
+        let has_host = server.hosts().any(|(_, host)| routes.hosts.iter().any(|own| hosts_overlap(own, host)));
+        let has_streams = !routes.tcp.is_empty() || !routes.tls.is_empty();
+        let detachment = match check_attachment(scope, *server, routes) {
+            Ok(()) if !has_host => None,
+            Ok(()) if !shares_host(*server, routes) => Some(Detachment::Namespace),
+            Ok(()) if server.reads_http() && has_http_routes(scope, *server, routes) => return None,
+            Ok(()) if !server.reads_http() && has_streams => return None,
+            other => other.err(),
+        };
+        let rank = (has_host, detachment.is_none(), detachment);
+        if closest.as_ref().is_none_or(|(best, ..)| rank > *best) {
+            closest = Some((rank, scope, *server));
+        }
+    }
+    let ((has_host, _, detachment), scope, server) = closest?;
+    let Diagnosis { cause, field, detail, .. } = if has_host || detachment.is_some() {
+        explain_detachment(scope, routes, server, detachment)
+    } else {
+        Diagnosis::new(Cause::HostNotServed, server.hosts_field(), "no server has a host of the route".to_owned())
+    };
+    Some(OrphanFault::Detached { cause, field: field.unwrap_or_else(|| server.field("", "")), detail })
+}
+
+impl fmt::Display for Orphan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { object, gateway: (kind, key), fault } = self;
+        let subject = if object.kind == *kind {
+            format!("Gateway {key}")
+        } else {
+            format!("{} {} names the Gateway {key}, which", object.kind_name(), object.key)
+        };
+        match fault {
+            OrphanFault::NoPod if *kind == Kind::IstioGateway => write!(f, "{subject} selects no gateway's pod"),
+            OrphanFault::NoPod => write!(f, "{subject} has no Service with a gateway's pod"),
+            OrphanFault::UnknownGateway { namesake: None } => write!(f, "{subject} is not among the objects"),
+            OrphanFault::UnknownGateway { namesake: Some((own, other)) } if own == kind => {
+                write!(f, "{subject} is not among the objects (did you mean {other}?)")
+            }
+            OrphanFault::UnknownGateway { namesake: Some((_, other)) } => {
+                write!(f, "{subject} is not among the objects; the Gateway {other} belongs to the other API")
+            }
+            OrphanFault::OtherClass(class) => write!(f, "{subject} has the class {class} and is not simulated"),
+            OrphanFault::Detached { field, detail, .. } => write!(f, "{subject} does not take it ({field}: {detail})"),
+        }
+    }
+}
