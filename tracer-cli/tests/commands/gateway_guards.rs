@@ -91,12 +91,12 @@ fn analyze_in(facts: &str, manifests: &str) -> Printed {
 fn impact_with(seen: Value, facts: &str, change: &str, args: &str) -> Printed {
     let time = "2026-12-01T00:00:00Z";
     let mut connection = json!({
-        "send": "http", "host": "shop.example.com", "reporter": "destination", "count": 9, "first": time, "last": time,
-        "class": "unmeshed", "reason": "to-gateway", "cause": null, "security": "plaintext",
+        "send": "http", "host": "shop.example.com", "reporter": "source", "count": 9, "first": time, "last": time,
+        "class": "mesh-routed", "reason": "to-gateway", "cause": null, "security": "plaintext",
     });
     let Value::Object(seen) = seen else { panic!("no object") };
     connection.as_object_mut().unwrap().extend(seen);
-    let header = json!({"version": "1", "node": "n1", "since": time, "until": time, "evicted": 0});
+    let header = json!({"version": "v1", "node": "n1", "since": time, "until": time, "evicted": 0});
     let lines = [
         json!({"inventory": header}),
         json!({"client": {"from": {}, "connections": [connection]}}),
@@ -110,7 +110,7 @@ fn impact_with(seen: Value, facts: &str, change: &str, args: &str) -> Printed {
 
 /// Runs `impact` with a connection that has nothing to do with the gateway.
 fn impact(facts: &str, change: &str, args: &str) -> Printed {
-    let seen = json!({"to": {"namespace": "shop", "service": "cart"}, "address": "10.96.0.2", "port": 80, "reporter": "source"});
+    let seen = json!({"to": {"namespace": "shop", "service": "cart"}, "address": "10.96.0.2", "port": 80});
     impact_with(seen, facts, change, args)
 }
 
@@ -141,7 +141,7 @@ fn analyze_names_the_routes_that_fail() {
     analyze(&(managed() + &foreign))
         .assert(1, &["backend-not-granted", "HTTPRoute shop/cart, spec.rules[0]", "1 error"]);
     let absent = route("cart", &rule("/cart", "kart"));
-    analyze(&(managed() + &absent)).assert(0, &["hint: no-healthy-upstream (backend-missing)"]);
+    analyze(&(managed() + &absent)).assert(1, &["hint: no-healthy-upstream (backend-missing)", "gap (open-outcome)"]);
     analyze_in(&managed(), &absent)
         .assert(1, &["error: no-healthy-upstream (backend-missing)", "shop.example.com:80/cart"]);
     analyze_in(&(managed() + &absent), &route("more", &rule("/more", "web")))
@@ -263,7 +263,7 @@ fn impact_states_what_derived_calls_cannot_show() {
 
 #[test]
 fn impact_leaves_the_requests_of_a_seen_connection_to_the_derived_calls() {
-    let seen = || json!({"to": {"namespace": "shop", "service": "ingress"}, "address": "10.96.0.9", "port": 80, "reporter": "source"});
+    let seen = || json!({"to": {"namespace": "shop", "service": "ingress"}, "address": "10.96.0.9", "port": 80});
     let [web, cart] = ["web", "cart"].map(|name| forward(&format!("{{prefix: /{name}}}"), name));
     impact_with(seen(), &selected(), &virtual_service(&format!("{web}, {cart}")), "").assert(0, &["mends:"]);
     impact_with(seen(), &selected(), &virtual_service(&cart), "").assert(1, &["breaks: http://shop.example.com/web"]);

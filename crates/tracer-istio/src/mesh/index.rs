@@ -17,6 +17,7 @@ mod network_policies;
 mod on_demand;
 mod owners;
 mod revisions;
+mod route_paths;
 mod services;
 mod trial;
 mod typical_clients;

@@ -24,8 +24,8 @@ pub(crate) struct GatewayHost<'a> {
 #[derive(Debug)]
 pub(crate) struct RouteTable<'a> {
     pub(crate) server: Server<'a>,
-    /// The oldest first. Never empty.
-    pub(crate) members: Vec<&'a HostRoutes>,
+    /// The oldest first, each with the positions of the routes to try. `None` stands for all. Never empty.
+    members: Vec<(&'a HostRoutes, Option<Vec<usize>>)>,
 }
 
 /// A route that a request may take, with its server and its object.
@@ -47,6 +47,16 @@ pub(crate) fn find_gateway_host<'a>(
     servers: &[Server<'a>],
     host: &str,
 ) -> Option<GatewayHost<'a>> {
+    find_host_for_path(scope, servers, host, None)
+}
+
+/// Like [`find_gateway_host`]. With a path, the virtual host may lack routes that cannot match it.
+pub(crate) fn find_host_for_path<'a>(
+    scope: &ProxyScope<'a>,
+    servers: &[Server<'a>],
+    host: &str,
+    path: Option<&str>,
+) -> Option<GatewayHost<'a>> {
     // A domain is the more specific one of a server's host and a route's host. Both match `host`, so the rank
     // identifies the domain.
     let mut tables: Vec<(usize, RouteTable<'a>)> = Vec::new();
@@ -60,28 +70,40 @@ pub(crate) fn find_gateway_host<'a>(
             };
             let is_isolated = is_isolated(server, &route_host);
             let mut merged: Option<(usize, RouteTable<'a>)> = None;
-            for routes in candidates.iter().map(AsRef::as_ref) {
+            let matches = path.and_then(|path| scope.index.find_path_matches(candidates, path));
+            let best_rank = server.hosts().filter_map(|(_, own)| rank_host(own, host)).max();
+            // Whatever their paths are, the first routes with the best rank decide the domain and the table's age.
+            let (mut next, mut has_domain) = (0, false);
+            loop {
+                let at = match matches.as_ref().filter(|_| has_domain) {
+                    Some(matches) => matches.range(next..).next().map_or(candidates.len(), |(at, _)| *at),
+                    None => next,
+                };
+                let Some(routes) = candidates.get(at).map(AsRef::as_ref) else { break };
+                next = at + 1;
                 let offered = server.hosts().filter(|(own, _)| own.is_none_or(|own| *own == *routes.key.namespace));
                 let Some(rank) = offered.filter_map(|(_, own)| rank_host(own, host)).max() else { continue };
                 if check_attachment(scope, server, routes).is_err() || !has_http_routes(scope, server, routes) {
                     continue;
                 }
-                let table = || (rank.max(route_rank), RouteTable { server, members: vec![routes] });
+                has_domain |= Some(rank) == best_rank || route_rank == usize::MAX;
+                let member = || (routes, matches.as_ref().map(|own| own.get(&at).cloned().unwrap_or_default()));
+                let table = || (rank.max(route_rank), RouteTable { server, members: vec![member()] });
                 match &mut merged {
                     _ if !routes.is_gateway_api() => tables.push(table()),
                     _ if is_isolated => {}
-                    Some((_, merged)) => merged.members.push(routes),
+                    Some((_, merged)) => merged.members.push(member()),
                     None => merged = Some(table()),
                 }
             }
             if let Some((_, table)) = &mut merged {
-                table.members.sort_by_key(|routes| (routes.created, &routes.key));
+                table.members.sort_by_key(|(routes, _)| (routes.created, &routes.key));
             }
             // Among merged routes of the same age, istiod's order by name puts the wildcards first.
             tables.splice(before..before, merged);
         }
         tables[before..].sort_by_key(|(_, table)| {
-            let first = table.members[0];
+            let first = table.members[0].0;
             let (rank, is_later, (created, name, namespace)) = rank_routes(scope, first);
             (rank, is_later, created, (!first.is_gateway_api()).then_some((name, namespace)))
         });
@@ -124,7 +146,7 @@ impl<'a> GatewayHost<'a> {
             }
         }
         let not_found = PossibleRoute { action: RouteAction::NotFound, route: None, depends_on_unseen };
-        possible.extend(self.tables.first().map(|table| (table.server, table.members[0], not_found)));
+        possible.extend(self.tables.first().map(|table| (table.server, table.members[0].0, not_found)));
         possible
     }
 }
@@ -133,8 +155,10 @@ impl<'a> RouteTable<'a> {
     /// Returns the entries that the request may match. istiod drops those behind a route that matches everything.
     fn find_entries(&self, scope: &ProxyScope<'a>, request: &HttpRequest<'_>) -> Vec<TableEntry<'a>> {
         let (server, mut entries) = (self.server, Vec::new());
-        for &routes in &self.members {
-            for (route, matched) in list_matches(scope, server, routes) {
+        for (routes, positions) in &self.members {
+            let all = routes.http.iter().take(if positions.is_none() { usize::MAX } else { 0 });
+            let tried = all.chain(positions.iter().flatten().map(|at| &routes.http[*at]));
+            for (route, matched) in list_matches_among(scope, server, routes, tried) {
                 let is_match = matched.map_or(Some(true), |matched| matches_request(matched, request));
                 if is_match != Some(false) {
                     entries.push(TableEntry {
@@ -147,7 +171,7 @@ impl<'a> RouteTable<'a> {
                 }
             }
         }
-        if self.members[0].is_gateway_api() {
+        if self.members[0].0.is_gateway_api() {
             entries.sort_by_key(|entry| match_precedence(entry.route));
         }
         entries.truncate(entries.iter().position(|entry| entry.is_catch_all).map_or(usize::MAX, |at| at + 1));
@@ -161,6 +185,15 @@ pub(crate) fn list_matches<'a>(
     server: Server<'a>,
     routes: &'a HostRoutes,
 ) -> impl Iterator<Item = (&'a HttpRoute, Option<&'a HttpMatch>)> + use<'a> {
+    list_matches_among(scope, server, routes, routes.http.iter())
+}
+
+fn list_matches_among<'a, R: Iterator<Item = &'a HttpRoute>>(
+    scope: &ProxyScope<'a>,
+    server: Server<'a>,
+    routes: &'a HostRoutes,
+    tried: R,
+) -> impl Iterator<Item = (&'a HttpRoute, Option<&'a HttpMatch>)> + use<'a, R> {
     let pod = scope.proxy;
     let applies = move |matched: &&HttpMatch| {
         let by_source = || {
@@ -174,7 +207,7 @@ pub(crate) fn list_matches<'a>(
                 names_server(&matched.gateways, &routes.key.namespace, server)
             }
     };
-    routes.http.iter().flat_map(move |route| {
+    tried.flat_map(move |route| {
         let matches = route.matches.iter().filter(applies).map(Some).chain(route.matches.is_empty().then_some(None));
         matches.map(move |matched| (route, matched))
     })
@@ -209,7 +242,7 @@ pub(crate) fn route_field(
     let (kind, key) = routes.object();
     let path = if kind == Kind::VirtualService {
         // The routes of delegates shift the positions.
-        let at = route.and_then(|route| routes.http.iter().position(|own| std::ptr::eq(own, route)));
+        let at = route.and_then(|route| routes.http.element_offset(route));
         let at = at.filter(|_| index.delegates_of(key).is_empty()).map_or_else(|| "*".to_owned(), |at| at.to_string());
         format!("spec.http[{at}]{}", part[0])
     } else {

@@ -2,6 +2,7 @@
 
 use super::Index;
 use super::maps::HasCreationTime;
+use super::route_paths::RoutePaths;
 use crate::mesh::facts::{GatewayRoute, HttpMatch, Kind, ObjectKey, StringMatch};
 use crate::mesh::gateway::attachment::{find_generating_gateway, resolve_gateway_name};
 use crate::mesh::gateway_api::{HostRoutes, RouteObject};
@@ -25,11 +26,13 @@ pub(super) struct GatewayRoutes {
     streams_by_gateway: HashMap<ObjectKey, RoutesByObject>,
     /// Those with a regular expression that cannot be parsed.
     with_invalid_regex: RoutesByObject,
+    pub(super) paths: RoutePaths,
 }
 
 impl GatewayRoutes {
     /// Adds routes, or removes them.
     pub(super) fn update(&mut self, routes: &Arc<HostRoutes>, is_added: bool) {
+        self.paths.clear();
         let (kind, key) = routes.object();
         let set = |map: &mut RoutesByObject| match is_added {
             true => drop(map.insert((kind, key.clone()), Arc::clone(routes))),

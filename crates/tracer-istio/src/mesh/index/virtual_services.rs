@@ -290,6 +290,7 @@ impl VirtualServiceTable {
     }
 
     fn link_routes(&mut self, routes: &Arc<HostRoutes>) {
+        self.of_gateways.paths.clear();
         for host in &routes.hosts {
             self.by_host.insert(&self.domain.resolve_short_name(host, &routes.key.namespace), routes, is_older);
         }
@@ -303,6 +304,7 @@ impl VirtualServiceTable {
     }
 
     fn unlink_routes(&mut self, routes: &Arc<HostRoutes>) {
+        self.of_gateways.paths.clear();
         for host in &routes.hosts {
             self.by_host.remove_sorted(&self.domain.resolve_short_name(host, &routes.key.namespace), routes, is_older);
         }

@@ -6,9 +6,10 @@ use crate::mesh::gateway::attachment::find_forbidden_backend;
 use crate::mesh::gateway::diagnosis::{self, Diagnosis};
 use crate::mesh::gateway::listener::{ChainFilter, FilterChain, StreamRoute};
 use crate::mesh::gateway::server::Server;
-use crate::mesh::gateway::virtual_host::{find_gateway_host, route_field};
+use crate::mesh::gateway::virtual_host::{find_host_for_path, route_field};
 use crate::mesh::gateway::{ObjectField, RouteSummary, backend};
 use crate::mesh::gateway_api::HostRoutes;
+use crate::mesh::request::RequestHead;
 use crate::mesh::xds::client_tls::HopEncryption;
 use crate::mesh::xds::cluster::OutboundCluster;
 use crate::mesh::xds::routes::{HttpRequest, RouteAction, normalize_host};
@@ -149,7 +150,8 @@ impl<'a> GatewayProxy<'_, 'a> {
         'a: 'o,
     {
         let (scope, index, is_https) = (&self.scope, self.scope.index, servers[0].ends_tls());
-        let found = find_gateway_host(scope, servers, host);
+        let found =
+            find_host_for_path(scope, servers, host, onward.call.request.as_deref().map(RequestHead::path_only));
         if let Some(server) = found.as_ref().and_then(|found| found.redirect).filter(|_| !is_https) {
             let end = SourceEnd::new(Reason::AnsweredByRoute, Some(Cause::HttpsRedirect), Some(301));
             let what = format!("Host {host}: the gateway answers 301, to HTTPS");
