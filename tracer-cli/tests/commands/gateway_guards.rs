@@ -92,7 +92,7 @@ fn impact_with(seen: Value, facts: &str, change: &str, args: &str) -> Printed {
     let time = "2026-12-01T00:00:00Z";
     let mut connection = json!({
         "send": "http", "host": "shop.example.com", "reporter": "source", "count": 9, "first": time, "last": time,
-        "class": "mesh-routed", "reason": "to-gateway", "cause": null, "security": "plaintext",
+        "class": "mesh-routed", "reason": "to-gateway", "cause": null, "security": "none",
     });
     let Value::Object(seen) = seen else { panic!("no object") };
     connection.as_object_mut().unwrap().extend(seen);

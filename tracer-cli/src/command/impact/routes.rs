@@ -105,7 +105,7 @@ pub(super) fn find_blind_spots(
                 .pods_in(&key.namespace)
                 .any(|pod| pod.is_gateway() && selector.is_some_and(|own| own.selects(&pod.labels)))
         };
-        if balancers.any(|field| field.path == "status.loadBalancer") && selects_gateway() {
+        if balancers.any(|field| field.path.starts_with("status.loadBalancer")) && selects_gateway() {
             gaps.insert(format!("Service {key} loses the load balancer of a gateway, which is not simulated"));
         }
     }
