@@ -8,7 +8,7 @@ use crate::mesh::protocol::Protocol;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::{RegistryPort, RegistryService};
 use crate::net::{Endpoint, Ktime, Name};
-use crate::walk::outcome::{Call, CallSource, ClientBytes, HopTarget, Outcome};
+use crate::walk::outcome::{Call, CallSource, ClientBytes, Hop, HopTarget, Outcome};
 use std::sync::Arc;
 
 /// The call to repair and the pods that it concerns.
@@ -71,6 +71,14 @@ impl<'a> FixContext<'a> {
     /// Returns the configuration that the client's proxy sees, or `None` if the client is not a pod.
     pub(super) fn client_scope(&self) -> Option<ProxyScope<'a>> {
         self.source.map(|pod| ProxyScope::new(self.index, pod, self.as_of))
+    }
+
+    /// Returns the proxy that makes the last connection of the call, with that connection.
+    pub(super) fn last_hop(&self) -> Option<(ProxyScope<'a>, &'a Hop)> {
+        match self.outcome.gateways.last() {
+            Some(own) => Some((ProxyScope::new(self.index, self.index.pod(&own.pod)?, self.as_of), own.hop.as_ref()?)),
+            None => self.client_scope().zip(self.outcome.path.hop.as_ref()),
+        }
     }
 
     pub(super) fn sends_http(&self) -> bool {

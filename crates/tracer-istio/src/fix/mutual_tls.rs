@@ -17,17 +17,14 @@ use crate::mesh::peer_authentication::port_mtls_mode;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::{RegistryPort, RegistryService};
 use crate::mesh::xds::cluster::OutboundCluster;
+use crate::walk::outcome::Hop;
 use std::sync::Arc;
 
 /// Proposes that clients use the TLS mode `mode` for the called host. The proposal changes the host's DestinationRule.
 /// If no rule applies to the host, the proposal adds a rule in the namespace of the Service or of the client. Returns
 /// nothing if an endpoint does not accept the new mode.
 pub(super) fn set_client_tls_mode(context: &FixContext<'_>, mode: ClientTlsMode) -> Vec<Proposal> {
-    let (Some(scope), Some(cluster)) =
-        (context.client_scope(), context.outcome.path.hop.as_ref().and_then(|hop| hop.cluster.as_ref()))
-    else {
-        return Vec::new();
-    };
+    let Some((scope, Hop { cluster: Some(cluster), .. })) = context.last_hop() else { return Vec::new() };
     let services = context.index.services_named(&cluster.host);
     let Some(service) = services.iter().find(|service| scope.can_see(service)) else { return Vec::new() };
     let Some(port) = service.port(cluster.port) else { return Vec::new() };
@@ -251,10 +248,7 @@ const MAX_LABELLED_PODS: usize = 4;
 /// Sets the label `TLS_MODE` to `istio` on the pods behind the called port. Changes only the pods that lack this value.
 /// Returns nothing if one of those pods has no sidecar.
 pub(super) fn add_tls_mode_label(context: &FixContext<'_>) -> Vec<Proposal> {
-    let Some(cluster) = context.outcome.path.hop.as_ref().and_then(|hop| hop.cluster.as_ref()) else {
-        return Vec::new();
-    };
-    let Some(scope) = context.client_scope() else { return Vec::new() };
+    let Some((scope, Hop { cluster: Some(cluster), .. })) = context.last_hop() else { return Vec::new() };
     let services = context.index.services_named(&cluster.host);
     let Some(service) = services.iter().find(|service| scope.can_see(service)) else { return Vec::new() };
     let Some(port) = service.port(cluster.port) else { return Vec::new() };

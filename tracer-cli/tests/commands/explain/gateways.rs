@@ -20,9 +20,8 @@ const WEB_REF: &str = "backendRefs: [{name: web, port: 80}]";
 /// Returns an object. `name` is `namespace/name`, and Istio's Gateway is `IstioGateway`.
 fn object(kind: &str, name: &str, spec: &str) -> String {
     let version = match kind {
-        "IstioGateway" | "VirtualService" | "DestinationRule" | "ServiceEntry" | "Sidecar" | "EnvoyFilter" => {
-            "networking.istio.io/v1"
-        }
+        "IstioGateway" | "VirtualService" | "DestinationRule" | "ServiceEntry" | "Sidecar" => "networking.istio.io/v1",
+        "EnvoyFilter" => "networking.istio.io/v1alpha3",
         "AuthorizationPolicy" | "PeerAuthentication" | "RequestAuthentication" => "security.istio.io/v1",
         "Ingress" => "networking.k8s.io/v1",
         "Service" => "v1",

@@ -67,7 +67,7 @@ spec:
   - {name: http2, port: 80, targetPort: 8080, nodePort: 30080}
   - {name: https, port: 443, targetPort: 8443}
   - {name: tcp, port: 9000}
-status: {loadBalancer: {ingress: [{ip: 192.0.2.80}, {hostname: lb.example.net}]}}
+status: {loadBalancer: {ingress: [{ip: 192.0.2.80}, {ip: 192.0.2.81, ipMode: Proxy}, {hostname: lb.example.net}]}}
 ---
 apiVersion: discovery.k8s.io/v1
 kind: EndpointSlice

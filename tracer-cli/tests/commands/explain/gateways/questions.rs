@@ -83,7 +83,7 @@ fn names_what_is_not_simulated() {
         .assert(1, &["UNDETERMINED", "Ingress shop/store may add routes"]);
     // A dump of a cluster may lack the kind, so the port does not count as closed.
     explain(&[], direct).assert(1, &["to-gateway", "gets its listeners from Gateways, and the facts have none"]);
-    explain(&shop(), "--to ingress.edge:80").assert(1, &["chooses its routes by the Host, which is unknown"]);
+    explain(&shop(), "--to ingress.edge:80").assert(1, &["host-not-served", "HTTP with any other Host"]);
     explain(&shop(), "--from shop/cart --to https://shop.example.com/")
         .assert(1, &["the call may come back through it"]);
     explain(&shop(), "--to https://192.0.2.80:80/").assert(1, &["UNDETERMINED", "the load balancer may end the TLS"]);
@@ -93,4 +93,25 @@ fn names_what_is_not_simulated() {
 fn leaves_the_status_ports_of_a_gateway_to_its_agent() {
     explain(&shop(), "--from shop/cart --to http://10.1.0.13:15021/healthz/ready")
         .assert(0, &["the gateway gets the connection"]);
+}
+
+#[test]
+fn knows_that_the_call_of_a_pod_to_a_load_balancer_stays_in_the_cluster() {
+    let deny = |block: &str| {
+        let rule = format!("action: DENY, rules: [{{from: [{{source: {{ipBlocks: [{block}]}}}}]}}]");
+        [shop().to_vec(), vec![object("AuthorizationPolicy", "edge/block", &rule)]].concat()
+    };
+    let from_pod = |address: &str| format!("--from edge/visitor --to http://{address}/ --host shop.example.com");
+    let visitor = "---\n{apiVersion: v1, kind: Pod, metadata: {name: visitor, namespace: edge}, spec: {nodeName: node-1, \
+        containers: [{name: app, image: app}]}, status: {phase: Running, podIP: 10.1.0.20}}\n";
+    for (block, address, is_known) in [
+        ("198.51.100.0/24", "192.0.2.80", true),
+        ("198.51.100.0/24", "10.9.0.1:30080", true),
+        ("198.51.100.0/24", "192.0.2.81", false),
+        ("10.9.0.1", "192.0.2.80", false),
+        ("10.1.0.20", "192.0.2.80", false),
+    ] {
+        let answer = answer(&[deny(block), vec![visitor.to_owned()]].concat(), &from_pod(address));
+        assert_eq!(answer["gaps"].as_array().is_none_or(Vec::is_empty), is_known, "{block} {address}: {answer}");
+    }
 }

@@ -64,6 +64,17 @@ fn listeners() -> Vec<Row> {
             WEB,
             "gateway-not-listening server-refused Gateway edge/public, spec.servers[0].bind",
         ),
+        // A Gateway for all hosts, whose pods are gone, is not at fault for the hosts of others.
+        row(
+            [
+                gateway(&HTTP.replace("shop.example.com", "'*'")),
+                object("IstioGateway", "shop/old", &format!("selector: {{istio: gone}}, servers: [{HTTP}]"))
+                    .replace("shop.example.com", "'*'"),
+                plain_routes().replace("edge/public", "mesh"),
+            ],
+            WEB,
+            "gateway-unknown-host route-not-bound 404 NR VirtualService shop/store, spec.gateways",
+        ),
         row(
             [gateway(&tcp(9000))],
             "--to tcp://ingress.edge:9000",
@@ -392,6 +403,25 @@ fn backends() -> Vec<Row> {
             ],
             WEB,
             "gap:policies to-gateway",
+        ),
+        // On a TCP chain, they come after the cluster.
+        row(
+            [
+                gateway("{port: {number: 9000, name: tcp, protocol: TCP}, hosts: ['*']}"),
+                routes("tcp: [{route: [{destination: {host: gone}}]}]"),
+                policy("istio-system/none", ""),
+            ],
+            "--to ingress.edge:9000 --send tcp",
+            "no-healthy-upstream backend-missing",
+        ),
+        row(
+            [
+                gateway(HTTP),
+                routes(&format!("http: [{{rewrite: {{uri: /new}}, {TO_WEB}}}]")),
+                policy("shop/web", "rules: [{to: [{operation: {methods: [POST]}}]}]"),
+            ],
+            WEB,
+            "authorization-denied outbound|80||web.shop",
         ),
         row([gateway(HTTP), plain_routes(), only("edge/sa/ingress")], WEB, "to-gateway"),
         row(
