@@ -394,7 +394,7 @@ fn explain_requires_one_question_and_facts() {
     let dir = tempfile::tempdir().unwrap();
     let facts = write_facts(dir.path());
     for (args, words) in [
-        (&["explain"][..], &["<FLOW_ID|--batch <FILE|->|--from"][..]),
+        (&["explain"][..], &["<FLOW_ID|--batch <FILE|->|--to"][..]),
         (&["explain", "--from", "a/b", "--facts", &facts], &["--to <DESTINATION>"]),
         (&["explain", "--from", "a/b", "--to", "10.0.0.1:80"], &["no facts are given", "--kube", "--facts FILE"]),
         (
@@ -452,6 +452,6 @@ fn explain_prints_the_verdict_and_sets_the_exit_status() {
         .unwrap();
     child.stdin.take().unwrap().write_all(b"{\"id\":1}\n").unwrap();
     let output = child.wait_with_output().unwrap();
-    assert!(stdout(&output).starts_with(r#"{"id":1,"error":"from is missing"#), "{}", stdout(&output));
+    assert!(stdout(&output).starts_with(r#"{"id":1,"error":"to is missing"#), "{}", stdout(&output));
     assert_error(&output, 2, &["1 of 1 lines"]);
 }
