@@ -153,7 +153,7 @@ pub(crate) fn convert_for_gateways(kind: Kind, route: &GatewayRoute, domain: &Cl
     match &route.rules {
         GatewayRouteRules::Http(rules) => service.http = convert_http_rules(&route.key, rules, None, domain).collect(),
         GatewayRouteRules::Tcp(rules) => {
-            service.tcp = rules.iter().map(|own| convert_tcp_rule(own, None, domain)).collect()
+            service.tcp = rules.iter().map(|own| convert_tcp_rule(own, None, domain)).collect();
         }
         GatewayRouteRules::Tls(rules) => {
             let matches = vec![L4Match { sni_hosts: service.hosts.clone(), ..L4Match::default() }];

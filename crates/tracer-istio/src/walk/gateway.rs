@@ -188,7 +188,7 @@ impl<'a> GatewayProxy<'_, 'a> {
             } else {
                 ClientBytes::hello(self.server_name.clone())
             };
-            return self.read::<T>(chain, sends, None, out);
+            return self.read::<T>(chain, &sends, None, out);
         }
         if !self.has_tls() {
             return self.refuse_protocol::<T>(
@@ -240,11 +240,11 @@ impl<'a> GatewayProxy<'_, 'a> {
             (Some(ServerTlsMode::Mutual), false)
                 if !self.client.call.request.as_ref().is_some_and(|head| head.has_client_certificate) =>
             {
-                fail(Cause::ClientCertificateMissing, mode, "the server needs a client certificate", out)
+                fail(Cause::ClientCertificateMissing, mode, "the server needs a client certificate", out);
             }
             _ => {}
         }
-        self.read::<T>(chain, self.decrypt(chain), caveat, out);
+        self.read::<T>(chain, &self.decrypt(chain), caveat.as_ref(), out);
     }
 
     /// Returns what the gateway finds inside the TLS. Without a Host, a request is assumed to have its server name.
@@ -254,7 +254,7 @@ impl<'a> GatewayProxy<'_, 'a> {
         }
         let head = self.client.call.request.as_deref();
         // The version towards the backend follows from its port, so it matters only for gRPC.
-        let http2 = head.is_some_and(|head| head.is_grpc());
+        let http2 = head.is_some_and(RequestHead::is_grpc);
         match (head.and_then(|head| head.host_in_tls.clone()), &chain.filter) {
             (Some(host), _) => ClientBytes::Http { http2, host: MaybeKnown::Known(Some(host)) },
             (None, ChainFilter::Http(_)) => {
@@ -266,8 +266,14 @@ impl<'a> GatewayProxy<'_, 'a> {
     }
 
     /// Hands the plaintext to the filter of the chain.
-    fn read<T: Trace>(&self, chain: &FilterChain<'a>, sends: ClientBytes, caveat: Option<Caveat>, out: &mut Outcomes) {
-        match (&chain.filter, &sends) {
+    fn read<T: Trace>(
+        &self,
+        chain: &FilterChain<'a>,
+        sends: &ClientBytes,
+        caveat: Option<&Caveat>,
+        out: &mut Outcomes,
+    ) {
+        match (&chain.filter, sends) {
             (ChainFilter::Http(_), ClientBytes::Tls { .. }) => {
                 return self.refuse_protocol::<T>(
                     chain.server,
@@ -284,9 +290,9 @@ impl<'a> GatewayProxy<'_, 'a> {
             }
             _ => {}
         }
-        for sends in super::first_bytes::possible_payload_kinds(&sends) {
+        for sends in super::first_bytes::possible_payload_kinds(sends) {
             self.run::<T>(Some(chain.server), sends, out, |onward, mut path, out| {
-                path.source.caveats.extend(caveat.clone());
+                path.source.caveats.extend(caveat.cloned());
                 self.forward(onward, chain, path, out);
             });
         }
@@ -403,7 +409,7 @@ impl<'a> GatewayProxy<'_, 'a> {
         let (server, route) = (server.or(path.passage.server), route.or(path.passage.route));
         let passage = GatewayPassage { decided_by: field, detail: Some(detail), server, route, ..path.passage };
         self.join(&passage, out, |ends| {
-            hop::end_at_source(onward, path.source, SourceEnd::new(reason, Some(cause), status), ends)
+            hop::end_at_source(onward, path.source, SourceEnd::new(reason, Some(cause), status), ends);
         });
     }
 

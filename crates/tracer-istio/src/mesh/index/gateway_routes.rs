@@ -34,9 +34,12 @@ impl GatewayRoutes {
     pub(super) fn update(&mut self, routes: &Arc<HostRoutes>, is_added: bool) {
         self.paths.clear();
         let (kind, key) = routes.object();
-        let set = |map: &mut RoutesByObject| match is_added {
-            true => drop(map.insert((kind, key.clone()), Arc::clone(routes))),
-            false => drop(map.remove(&(kind, key.clone()))),
+        let set = |map: &mut RoutesByObject| {
+            if is_added {
+                map.insert((kind, key.clone()), Arc::clone(routes));
+            } else {
+                map.remove(&(kind, key.clone()));
+            }
         };
         let is_stream = !routes.tcp.is_empty() || !routes.tls.is_empty();
         for name in routes.gateways.iter().filter(|name| **name != "mesh") {

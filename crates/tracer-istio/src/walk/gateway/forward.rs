@@ -67,9 +67,9 @@ impl<'a> GatewayProxy<'_, 'a> {
         (path.passage.reads_http, path.source.decisions.took_http_chain) = (is_http, is_http);
         match &chain.filter {
             ChainFilter::Http(servers) => {
-                match self.check_form(onward, &mut path).or_else(|| self.check_access(onward, server, &mut path)) {
+                match Self::check_form(onward, &mut path).or_else(|| self.check_access(onward, server, &mut path)) {
                     Some(end) => {
-                        self.join(&path.passage, out, |ends| hop::end_at_source(onward, path.source, end, ends))
+                        self.join(&path.passage, out, |ends| hop::end_at_source(onward, path.source, end, ends));
                     }
                     None => self.route_request(onward, servers, &host, path, out),
                 }
@@ -80,7 +80,7 @@ impl<'a> GatewayProxy<'_, 'a> {
     }
 
     /// Returns the end of a request that Envoy's codec refuses.
-    fn check_form<'o, T: Trace>(&self, onward: &CallContext<'o>, path: &mut GatewayPath<'o, T>) -> Option<SourceEnd> {
+    fn check_form<'o, T: Trace>(onward: &CallContext<'o>, path: &mut GatewayPath<'o, T>) -> Option<SourceEnd> {
         let source = &mut path.source;
         if let Some(refusal) = mismatch::find_refusal_by(onward, onward.source, &source.sends) {
             refusal.add_step(Component::SourceProxy, &mut source.trace);
@@ -268,7 +268,7 @@ impl<'a> GatewayProxy<'_, 'a> {
                     }
                     path.passage.decided_by = Some(field);
                     return self.join(&path.passage, out, |ends| {
-                        source::connect_to_cluster(onward, *scope, path.source, cluster, Reason::FromGateway, ends)
+                        source::connect_to_cluster(onward, *scope, path.source, cluster, Reason::FromGateway, ends);
                     });
                 };
                 path.source.decisions.cluster = Some(crate::walk::context::ChosenCluster::new(cluster));
