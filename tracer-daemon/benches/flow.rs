@@ -70,6 +70,7 @@ pub(crate) fn flow(number: usize) -> FlowRecord {
         drops: Vec::new(),
         events_lost: 0,
         failure: None,
+        gateway: None,
         simulation: Simulation {
             as_of: Ktime(0),
             calls: [call].into_iter().collect(),

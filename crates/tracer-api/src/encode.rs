@@ -4,10 +4,10 @@
 //! handles it.
 
 use crate::record::{
-    Candidate, Client, DroppedPackets, Evidence, FailedServer, Failure, Leg, Record, RepeatedFlows, RevisedVerdict,
-    Server, Symptom,
+    Candidate, Client, DroppedPackets, Evidence, FailedServer, Failure, GatewayVisit, Leg, Record, RepeatedFlows,
+    RevisedVerdict, Server, Symptom,
 };
-use crate::{ClusterFlags, Code, FixStep, ObjectRef, Plan, SentPayload, VERSION};
+use crate::{ClusterFlags, Code, FixStep, ObjectRef, Plan, SentPayload, Step, VERSION};
 use jiff::Timestamp;
 use sha2::{Digest, Sha256};
 use std::net::IpAddr;
@@ -85,6 +85,7 @@ impl Record {
             events_lost,
             simulation,
             failure,
+            gateway,
         } = record;
         Self {
             version: Code::Borrowed(VERSION),
@@ -133,6 +134,7 @@ impl Record {
                 various: Vec::new(),
             }),
             failure: failure.as_deref().map(|failure| Box::new(failure.into())),
+            gateway: gateway.as_deref().map(|gateway| Box::new(gateway.into())),
             legs: legs.iter().map(Leg::from).collect(),
             evidence: evidence.iter().map(Evidence::from).collect(),
             drops: drops.iter().map(DroppedPackets::from).collect(),
@@ -168,6 +170,34 @@ impl From<&engine::Failure> for Failure {
                 workload: workload.name.clone(),
             }),
             fix: fix.as_ref().map(encode_fix).or_else(|| push_again.as_ref().map(relabel_service)),
+        }
+    }
+}
+
+impl From<&engine::GatewayVisit> for GatewayVisit {
+    fn from(visit: &engine::GatewayVisit) -> Self {
+        let engine::GatewayVisit {
+            pod,
+            host,
+            other_hosts,
+            status,
+            unreadable,
+            backends,
+            depends_on_request,
+            ended_by,
+            path,
+        } = visit;
+        Self {
+            namespace: pod.pod.namespace.clone(),
+            workload: pod.workload.name.clone(),
+            host: host.clone(),
+            other_hosts: *other_hosts,
+            status: *status,
+            unreadable: *unreadable,
+            backends: backends.iter().map(ToString::to_string).collect(),
+            depends_on_request: *depends_on_request,
+            ended_by: ended_by.clone(),
+            path: path.iter().map(Step::from).collect(),
         }
     }
 }

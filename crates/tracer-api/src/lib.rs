@@ -38,8 +38,9 @@ pub use inventory::{ClientConnections, ConnectionPeer, InventoryEnd, InventoryHe
 pub use line::JsonLine;
 pub use network_policy::NetworkPolicyAnswer;
 pub use record::{
-    Candidate, Client, DroppedPackets, Evidence, FailedServer, Failure, InvalidLine, LOSS_TEXT, Leg, Line, Loss,
-    Record, RepeatedFlows, RevisedVerdict, SentPayload, Server, Symptom, read_line, split_time,
+    Candidate, Client, DroppedPackets, Evidence, FailedServer, Failure, GatewayVisit, InvalidLine, LOSS_TEXT, Leg,
+    Line, Loss, OTHER_HOSTS_TEXT, Record, RepeatedFlows, RevisedVerdict, SentPayload, Server, Symptom, read_line,
+    split_time,
 };
 pub use socket::{
     Backlog, DaemonVersion, EventCount, ExportStatus, FactsStatus, Hook, IstioVersion, KubernetesEventCounts,

@@ -1,7 +1,7 @@
 //! Lines of the journal and of the live stream: records (`docs/records.md`) and notices of loss.
 
 use crate::line::json_line;
-use crate::{Code, Fix, JsonLine, VERSION};
+use crate::{Code, Fix, JsonLine, Step, VERSION};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
@@ -62,8 +62,8 @@ pub struct Record {
     /// The verdicts that are still possible.
     pub candidates: Vec<Candidate>,
     /// The component that accepted or refused the flow, or that could not be reached: `source`, `source-proxy`,
-    /// `network`, `waypoint`, `destination-proxy`, `application`. Null if the component is unknown, or if an older
-    /// version of mesh-tracer wrote the record.
+    /// `network`, `waypoint`, `gateway`, `destination-proxy`, `application`. Null if the component is unknown, or if an
+    /// older version of mesh-tracer wrote the record.
     #[serde(default)]
     pub ended_at: Option<Code>,
     /// What went wrong although the route worked.
@@ -113,6 +113,9 @@ pub struct Record {
     /// Present if `scope` is `failure`, and in a rejected flow if the probes saw how its first request failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Box<Failure>>,
+    /// Present if the client called a gateway, or if a gateway's route ended a request to a backend.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<Box<GatewayVisit>>,
     /// The TCP connections of the flow.
     pub legs: Vec<Leg>,
     /// What the kernel showed.
@@ -204,7 +207,8 @@ pub struct RepeatedFlows {
     /// Time of the first flow. The record's `time` is the time of the last one.
     #[serde(with = "crate::record::time")]
     pub since: Timestamp,
-    /// The properties that differ among the flows: `client` and `server` (IP addresses), `port` (the server's port).
+    /// The properties that differ among the flows: `client` and `server` (IP addresses), `port` (the server's port),
+    /// `host` (the host that was asked of a gateway).
     pub various: Vec<Code>,
 }
 
@@ -228,6 +232,43 @@ pub struct Failure {
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "crate::fix::read_fix")]
     pub fix: Option<Fix>,
 }
+
+/// What a flow or its failed requests asked of a gateway, and where the gateway's routes lead.
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+pub struct GatewayVisit {
+    /// The namespace of the gateway's pod.
+    pub namespace: Name,
+    /// The workload of the gateway's pod.
+    pub workload: Name,
+    /// The Host or the server name of the connection's first bytes, in lower case and without a port. The client chose
+    /// this text.
+    pub host: Option<Name>,
+    /// The record counts calls that may have been for other hosts: their host was not seen, or they were so many that
+    /// they share a record.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub other_hosts: bool,
+    /// The status of the connection's first answer, in the record of a flow.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status: Option<u16>,
+    /// The gateway's answers cannot be read, because it terminates the client's TLS.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unreadable: bool,
+    /// The first few Services to which the calls may go, and the workloads behind them, as `namespace/name`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backends: Vec<String>,
+    /// Another request for the same host can work while these fail, such as one with another path.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub depends_on_request: bool,
+    /// The object and the field that end the failed calls.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended_by: Option<String>,
+    /// The steps of the failed calls, from the gateway to their end.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub path: Vec<Step>,
+}
+
+/// A text that the line of a record contains if [`GatewayVisit::other_hosts`] is set.
+pub const OTHER_HOSTS_TEXT: &str = r#""other_hosts":true"#;
 
 /// The pod at which a request failed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -374,6 +415,18 @@ impl Record {
     /// Returns the number of flows that this record stands for, or of requests if it is a failure.
     pub fn flow_count(&self) -> u64 {
         self.repeated.as_ref().map_or(1, |repeated| repeated.count.max(1))
+    }
+}
+
+impl GatewayVisit {
+    /// Returns the gateway's workload as `namespace/name`.
+    pub fn full_name(&self) -> String {
+        format!("{}/{}", self.namespace, self.workload)
+    }
+
+    /// Returns the namespace and the name of each backend.
+    pub fn backend_names(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.backends.iter().filter_map(|backend| backend.split_once('/'))
     }
 }
 

@@ -4,6 +4,7 @@
 mod calls;
 mod candidates;
 mod end_component;
+mod gateway;
 mod init_container;
 mod late_facts;
 mod predictor;
@@ -15,7 +16,8 @@ mod translation;
 mod tunnelled;
 mod unpushed_mtls;
 
-pub(crate) use calls::client_bytes;
+pub(crate) use calls::{client_bytes, to_accepting_pod};
+pub(crate) use gateway::{find_accepting_gateway, find_called_gateway, find_gateway};
 pub use predictor::FactsPredictor;
 pub use report::Classification;
 pub(crate) use report::{connect_outcome, find_assumption, traffic_between, unmatched_syn_record};
@@ -33,7 +35,7 @@ use smallvec::SmallVec;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tracer_istio::mesh::facts::{AmbientCapture, Enrolment};
+use tracer_istio::mesh::facts::{AmbientCapture, Enrolment, Pod};
 use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::net::{HBONE_PORT, Ktime};
 use tracer_istio::verdict::naming::{self, require_known_endpoints};
@@ -365,7 +367,16 @@ impl FlowAnalysis<'_, '_> {
         if let (Some(port), Reporter::Destination) = (classification.denied_port, self.reporter) {
             calls.retain(|call| call.to.port == port);
         }
-        Classification { calls, ..classification }
+        Classification { calls, gateway_pod: self.find_gateway(remaining).cloned(), ..classification }
+    }
+
+    fn find_gateway(&self, remaining: &Candidates<'_>) -> Option<&Arc<Pod>> {
+        let (socket, at) = (self.flow.primary_socket()?, self.flow.root.started_at());
+        match (self.reporter, socket.role) {
+            (Reporter::Source, _) => find_called_gateway(self.index, remaining.iter().map(|one| one.outcome), at),
+            (Reporter::Destination, SocketRole::Accepted) => find_accepting_gateway(self.index, &socket.socket, at),
+            (Reporter::Destination, _) => None,
+        }
     }
 }
 

@@ -51,14 +51,20 @@ const STEPS: &[(Step, &[Occasion])] = {
         // These two replace a verdict that fits no outcome. A `TunnelDenial` exists only if a denial fits.
         (OnFlow(try_former_endpoint), &[Due, Drain]),
         (OnFlow(try_previous_configuration), &[Due, Drain]),
+        // The routes behind a gateway can need further facts. A gateway gets no calls through ztunnel.
+        (OnFlow(judge_gateway), &[Due, Drain]),
         (OnFlow(require_facts), &[Due, Drain, TunnelDenial]),
         // These four read the payload and the end of a call. The call of a `TunnelDenial` is hidden in its tunnel.
         (OnFlow(explain_by_unpushed_mtls), &[Due, Drain]),
         (OnFlow(judge_silence), &[Due, Drain]),
         (OnFlow(judge_first_request), &[Due, Drain]),
         (OnFlow(rule_out_failed_connects), &[Due, Drain]),
-        // These two judge the connect between the pods. For a `TunnelDenial`, it has worked, and only the client's node
-        // sees the port that a policy applies to.
+        // These three judge the connect between the pods. For a `TunnelDenial`, it has worked, and only the client's
+        // node sees the port that a policy applies to.
+        (
+            OnRecord(|pass, record| pass.failures.judge_refusal(pass.index, record)),
+            &[Due, Drain, UnmatchedSyn, Failure],
+        ),
         (OnRecord(|pass, record| pass.failures.explain_drop(record)), &[Due, Drain, UnmatchedSyn, Failure]),
         (OnRecord(|pass, record| pass.policies.judge(pass.index, record)), &[Due, Drain, UnmatchedSyn, Failure]),
         // A `TunnelDenial` needs the first bytes, an `UnmatchedSyn` has none, and a `Failure` leaves the route to its
@@ -274,6 +280,11 @@ fn try_previous_configuration(
         *result = *by_previous;
         result.mark_configuration_too_new();
     }
+    Continue(())
+}
+
+fn judge_gateway(pass: &mut Pass<'_>, flow: &FlowView<'_>, result: &mut Classification) -> ControlFlow<Next> {
+    pass.failures.judge_gateway(pass.index, flow, result);
     Continue(())
 }
 

@@ -399,6 +399,7 @@ fn describe_payload(payload: &Payload) -> Cow<'static, str> {
     };
     match payload {
         Payload::Http1 { host } => with_name("HTTP/1.1 request", "Host", host),
+        Payload::Http10 { host } => with_name("HTTP/1.0 request", "Host", host),
         Payload::Http2 { authority } => with_name("HTTP/2 preface", "authority", authority),
         Payload::ClientHello(hello) => with_name("TLS ClientHello", "SNI", &hello.sni),
         Payload::TlsAnswer { .. } => "TLS record".into(),

@@ -12,6 +12,7 @@ mod connects;
 mod cuts;
 mod finding;
 mod first_request;
+mod gateway;
 mod groups;
 mod judge;
 mod lifecycle;
@@ -23,11 +24,12 @@ mod unseen_hop;
 
 use crate::classify::Classification;
 use crate::flow::{FlowTable, FlowView, SocketRole, SocketView};
-use crate::record::FlowRecord;
+use crate::record::{FlowId, FlowRecord};
 use crate::socket::{ConntrackFull, DroppedSegment, SocketChange, SocketEvent};
 use case::Knowledge;
 use clues::ClueTable;
 use first_request::FirstRequests;
+use gateway::Gateways;
 use groups::{Group, GroupTable};
 use sign::{Sighting, Sign};
 use std::time::Duration;
@@ -50,6 +52,7 @@ pub(crate) struct FailureTracker {
     clues: ClueTable,
     groups: GroupTable,
     first_requests: FirstRequests,
+    gateways: Gateways,
     swept: Ktime,
     /// Whether the facts have had a proxy that hides the header `server`.
     may_hide_server: bool,
@@ -59,6 +62,7 @@ impl FailureTracker {
     /// Notes a change of the facts. Call this before the index applies it.
     pub(crate) fn note_facts(&mut self, index: &Index, at: Ktime, delta: &Delta) {
         self.timeline.record(index, at, delta);
+        self.gateways.note_facts(delta);
         let settings = match delta.fact() {
             Some(Fact::Pod(pod)) => pod.template.proxy,
             Some(Fact::MeshConfig(config_map)) => config_map.config.limits.proxy,
@@ -88,14 +92,28 @@ impl FailureTracker {
         unseen_hop::rule_out_failed_connects(&self.clues, flow, result, now);
     }
 
+    /// Follows a flow through the gateway that it reaches, if there is one.
+    pub(crate) fn judge_gateway(&self, index: &Index, flow: &FlowView<'_>, result: &mut Classification) {
+        if result.gateway_pod.is_some() {
+            let has_error = self.first_requests.holds_answer(FlowId(flow.root.key().serial()));
+            gateway::connections::judge_flow(&self.gateways, index, flow, result, has_error);
+        }
+    }
+
+    /// Names the reason of a connect that a gateway has refused.
+    pub(crate) fn judge_refusal(&self, index: &Index, record: &mut FlowRecord) {
+        gateway::connections::judge_refusal(&self.gateways, index, record);
+    }
+
     /// Notes the event of a socket. `view` is the socket's place in its flow.
-    pub(crate) fn note_socket(&mut self, flows: &FlowTable, event: &SocketEvent, view: &SocketView) {
+    pub(crate) fn note_socket(&mut self, index: &Index, flows: &FlowTable, event: &SocketEvent, view: &SocketView) {
         if event.at.since(self.swept) >= SWEEP_INTERVAL {
             self.swept = event.at;
             self.clues.sweep(event.at);
             self.first_requests.sweep(event.at);
         }
-        self.clues.note_socket(event, view);
+        let is_of_gateway = self.gateways.has_address(event.socket.local.ip);
+        self.clues.note_socket(event, view, is_of_gateway);
         let is_counted = match &event.change {
             SocketChange::Stalled(stall) => self.groups.update_stall(event, *stall),
             SocketChange::Closed(close) => self.groups.end_stall(event, Some(close)),
@@ -103,15 +121,20 @@ impl FailureTracker {
             SocketChange::ConnectFailed { .. } if view.role == SocketRole::Local => self.clues.is_local_retry(event),
             _ => false,
         };
-        let Some(seen) = Sighting::of(event, view, self.may_hide_server).filter(|_| !is_counted) else { return };
+        let timeout = is_of_gateway.then(|| Sighting::of_timeout(event, view, || self.gateways.timeouts(index)));
+        let seen = timeout.flatten().or_else(|| Sighting::of(event, view, self.may_hide_server));
+        let Some(mut seen) = seen.filter(|_| !is_counted) else { return };
         if view.role == SocketRole::Capture && seen.sign != Sign::StateLost {
             return;
         }
+        let first_payload = flows.first_payload(event.socket.cookie);
+        seen.host = first_payload.and_then(gateway::named_host).cloned();
+        seen.is_at_gateway = is_of_gateway && view.role == SocketRole::Accepted;
         self.clues.note_sighting(&seen);
         if seen.is_first && view.is_primary && view.verdict.is_none() && !matches!(seen.sign, Sign::Hung) {
-            self.first_requests.hold(seen, flows.first_payload(event.socket.cookie));
+            self.first_requests.hold(seen, first_payload);
         } else if !seen.is_reported_by_its_flow() {
-            self.groups.add(seen, || flows.first_payload(event.socket.cookie).cloned());
+            self.groups.add(seen, || first_payload.cloned());
         }
     }
 
@@ -127,7 +150,7 @@ impl FailureTracker {
     /// Returns the record of a group, unless the group is no failure or waits for more facts. With `is_last`, no group
     /// waits.
     pub(crate) fn judge(&mut self, index: &Index, group: Group, at: Ktime, is_last: bool) -> Option<FlowRecord> {
-        let knowledge = Knowledge { index, timeline: &self.timeline, clues: &self.clues };
+        let knowledge = Knowledge { index, timeline: &self.timeline, clues: &self.clues, gateways: &self.gateways };
         let misses = index.count_misses();
         let case = knowledge.case(&group.seen, group.first_payload.as_ref(), group.last);
         let finding = judge::judge(&case);

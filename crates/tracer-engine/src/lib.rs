@@ -308,13 +308,13 @@ impl Engine {
             matches!(event.change, SocketChange::Closed(_) | SocketChange::ConnectFailed { .. } | SocketChange::Gone);
         let before = if is_end { self.flows.socket_view(cookie) } else { None };
         if let Some(view) = &before {
-            self.failures.note_socket(&self.flows, event, view);
+            self.failures.note_socket(&self.index, &self.flows, event, view);
         }
         let change = self.flows.apply(event, &mut self.classifier.predictor(&self.index));
         if before.is_none()
             && let Some(view) = self.flows.socket_view(cookie)
         {
-            self.failures.note_socket(&self.flows, event, &view);
+            self.failures.note_socket(&self.index, &self.flows, event, &view);
         }
         match change {
             Some(FlowChange::Ended(ended)) => emit(Record::End(flow_end(ended))),

@@ -13,7 +13,7 @@ use tracer_istio::mesh::facts::{Kind, ObjectKey, UnreadObject};
 use tracer_istio::mesh::index::FactRequest;
 use tracer_istio::net::{Endpoint, Ktime, Name};
 use tracer_istio::verdict::{CandidateReason, Class, FixGoal, Reason, Symptom, Verdict, reason_text};
-use tracer_istio::walk::outcome::{Call, Component};
+use tracer_istio::walk::outcome::{Call, Component, Step};
 
 /// Any record that the engine emits.
 #[derive(Clone, PartialEq, Debug)]
@@ -79,6 +79,31 @@ pub struct FlowRecord {
     pub simulation: Simulation,
     /// Set in every [`Record::Failure`], and in a rejected flow if the probes saw how its first request failed.
     pub failure: Option<Box<Failure>>,
+    /// Set if the client called a gateway, or if a gateway's route ended a request to a backend.
+    pub gateway: Option<Box<GatewayVisit>>,
+}
+
+/// What a flow or its failed requests asked of a gateway, and where the gateway's routes lead.
+#[derive(Clone, PartialEq, Debug)]
+pub struct GatewayVisit {
+    /// The gateway's pod. If the client called a Service, it can be another pod than the one that served the call.
+    pub pod: PodIdentity,
+    /// The Host or the server name of the connection's first bytes, in lower case and without a port.
+    pub host: Option<Name>,
+    /// Whether the failed calls may have been for other hosts than `host`.
+    pub other_hosts: bool,
+    /// The status of the connection's first answer, in the record of a flow.
+    pub status: Option<u16>,
+    /// Whether the gateway may write answers that the probes cannot read, because it terminates TLS.
+    pub unreadable: bool,
+    /// The Services to which the calls may go, and the workloads behind them.
+    pub backends: Vec<ObjectKey>,
+    /// Whether another request for the same host can work while these fail.
+    pub depends_on_request: bool,
+    /// The object and the field that end the failed calls.
+    pub ended_by: Option<String>,
+    /// The steps of the failed calls, from the gateway to their end.
+    pub path: Vec<Step>,
 }
 
 /// What is known of requests that failed in the same way.

@@ -109,6 +109,7 @@ impl NetnsAddresses {
             events_lost: 0,
             simulation: Simulation { as_of: *at, calls: SmallVec::from_buf([call]), remaining: SmallVec::new() },
             failure: None,
+            gateway: None,
         })
     }
 }

@@ -262,8 +262,11 @@ pub enum Reset {
 /// bodies.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Payload {
-    /// An HTTP/1.x request. `host` is `None` if the head was cut off before the Host header.
+    /// An HTTP/1.1 request. `host` is `None` if the head was cut off before the Host header.
     Http1 { host: Option<Name> },
+    /// An HTTP/1.0 request. Envoy treats it like any bytes that are not HTTP/1.1, but its `host` shows which site of a
+    /// gateway the client wanted.
+    Http10 { host: Option<Name> },
     /// The start of a client's HTTP/2 stream. `authority` is `None` until the first HEADERS are seen.
     Http2 { authority: Option<Name> },
     /// A TLS ClientHello. The SNI and ALPN are missing if the bytes that the probes read end before these extensions.

@@ -62,6 +62,8 @@ gap_kinds! {
     FirstBytes = "first-bytes": NotSeen "A daemon reads no payload." "run it without `--first-bytes off`";
     LaterRequests = "later-requests": NotSeen "A daemon saw only the first request of each connection." "upgrade it, and pass FILE.failures with its journal";
     ApplicationTls = "application-tls": NotSeen "Answers are inside the application's own TLS." "see the application's log";
+    GatewayTls = "gateway-tls": NotSeen "A gateway's answers are inside the client's TLS." "ask `mesh-tracer explain --to URL`, or see the gateway's access log";
+    GatewayHost = "gateway-host": NotSeen "Calls failed at a gateway, and their records do not show each host." "ask `mesh-tracer why` about the gateway";
     GrpcStatus = "grpc-status": NotSeen "HPACK compressed a status of gRPC to an index." "see the client's log";
     OpenConnections = "open-connections": NotSeen "A connection may be older than the records." "restart its client after the change";
 

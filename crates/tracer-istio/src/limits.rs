@@ -11,6 +11,7 @@ use crate::mesh::registry::{RegistryPort, RegistryService, ServiceRegistry};
 use crate::net::Ktime;
 use crate::walk::outcome::{Call, CallSource, EnvoyCluster, Outcome};
 use smallvec::SmallVec;
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::time::Duration;
 
@@ -56,11 +57,13 @@ pub struct Shutdown {
     pub termination_drain: Duration,
 }
 
-/// Returns the limits of a call. `outcomes` is the result of [`walk`](crate::walk::walk) for this call.
+/// Returns the limits of a call. `outcomes` is the result of [`walk`](crate::walk::walk) for this call. With
+/// `through_gateways`, the call's source is a gateway, and `outcomes` has what its routes do with a request.
 pub fn call_limits(index: &Index, call: &Call, outcomes: &[Outcome], as_of: Ktime) -> CallLimits {
     let mut limits = CallLimits::default();
+    let is_routed = call.circumstances.through_gateways;
     let called = index.forwarded_port(index.address_owner(call.to.ip.to_canonical(), as_of), call.to.port);
-    limits.services.extend(called.map(|(service, _)| service.key.clone()));
+    limits.services.extend(called.filter(|_| !is_routed).map(|(service, _)| service.key.clone()));
     let client = match &call.from {
         CallSource::Pod(key) => index.known_pod(key),
         CallSource::Ip(ip) => index.pod_at(ip.to_canonical(), as_of),
@@ -91,7 +94,9 @@ pub fn call_limits(index: &Index, call: &Call, outcomes: &[Outcome], as_of: Ktim
             None if path.hop.is_some() => limits.add_mesh_pool(scope.mesh),
             None => {}
         }
-        if let Some(cluster) = cluster.filter(|_| *proxy.enrolment == Enrolment::Gateway && !path.by_waypoint) {
+        if let Some(cluster) =
+            cluster.filter(|_| *proxy.enrolment == Enrolment::Gateway && !path.by_waypoint && !is_routed)
+        {
             limits.add_gateway_timeouts(index, cluster);
         }
         idle_timeout = idle_timeout.or_else(|| proxy_idle_timeout(index, proxy));
@@ -99,6 +104,13 @@ pub fn call_limits(index: &Index, call: &Call, outcomes: &[Outcome], as_of: Ktim
     limits.tcp_idle_timeout = limits.tcp_idle_timeout.or_else(|| idle_timeout.clone());
     limits.http_idle_timeout = limits.http_idle_timeout.or(idle_timeout);
     limits
+}
+
+/// Returns the different timeouts that the gateways' routes have for a whole request.
+pub fn gateway_timeouts(index: &Index) -> Vec<Duration> {
+    let routes = index.routes_of_gateways().flat_map(|routes| &routes.http);
+    let timeouts: BTreeSet<_> = routes.filter_map(|route| Some(route.timeouts.request.as_ref()?.duration)).collect();
+    timeouts.into_iter().collect()
 }
 
 impl CallLimits {
@@ -112,14 +124,11 @@ impl CallLimits {
         }
     }
 
-    /// Adds the timeouts of all gateways' routes to this cluster. The simulation does not follow a gateway's routes, so
-    /// any of them is possible.
+    /// Adds the timeouts of all gateways' routes to this cluster. A gateway's connection to a backend serves all of
+    /// them.
     fn add_gateway_timeouts(&mut self, index: &Index, cluster: &EnvoyCluster) {
-        for routes in index.virtual_services_routing_to(&cluster.host) {
-            if routes.gateways.iter().all(|gateway| *gateway == "mesh") {
-                continue;
-            }
-            for route in &routes.http {
+        for routes in index.routes_of_gateways() {
+            for route in routes.http.iter().filter(|route| route.timeouts != RouteTimeouts::default()) {
                 let mut hosts =
                     route.route.iter().map(|to| index.domain().resolve_short_name(&to.host, &routes.key.namespace));
                 if hosts.any(|host| host == cluster.host) {

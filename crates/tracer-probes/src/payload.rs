@@ -138,7 +138,7 @@ mod tests {
     /// By default, Istio's HTTP filter chains do not match HTTP/1.0.
     #[test]
     fn does_not_accept_http_1_0() {
-        assert_eq!(parse(b"GET / HTTP/1.0\r\nHost: web\r\n\r\n"), Payload::Other);
+        assert_eq!(parse(b"GET / HTTP/1.0\r\nHost: web\r\n\r\n"), Payload::Http10 { host: Some("web".into()) });
     }
 
     #[test]

@@ -63,6 +63,8 @@ pub struct DifferingFields {
     pub client: bool,
     pub server: bool,
     pub port: bool,
+    /// The host that was asked of a gateway.
+    pub host: bool,
 }
 
 /// A callback for the records that the aggregator emits. The second argument is present if a record stands for several
@@ -115,6 +117,8 @@ struct CoarseKey<'r> {
     /// Whether the client repeated its SYN. The OpenTelemetry export may send flows with a repeated SYN one by one, and
     /// other flows in summaries (`RecordExporter::is_full`). A group must therefore not mix the two kinds.
     repeated_syn: bool,
+    /// Whether a gateway's first answer was an error. Such a flow must not be counted as one that worked.
+    has_gateway_error: bool,
 }
 
 /// The second part of a group's key.
@@ -127,6 +131,8 @@ struct FineKey<'r> {
     traffic: Traffic,
     /// The HTTP status and the gRPC status of a failure.
     statuses: Option<(Option<u16>, Option<u8>)>,
+    /// The host that was asked of a gateway, if it leads to a backend. Anybody can make up other hosts.
+    host: Option<&'r str>,
 }
 
 #[derive(Hash)]
@@ -247,7 +253,7 @@ impl RecordLimiter {
     /// Returns the key of a flow's group. If a pod has too many groups, its further flows are grouped only by
     /// `CoarseKey`.
     fn group_key(&self, owner: &RecordOwner, record: &FlowRecord, is_interim: bool) -> u64 {
-        let FlowRecord { client, server, verdict, traffic, revises, symptom, failure, .. } = record;
+        let FlowRecord { client, server, verdict, traffic, revises, symptom, failure, gateway, .. } = record;
         let coarse = CoarseKey {
             owner,
             class: verdict.class,
@@ -257,6 +263,7 @@ impl RecordLimiter {
             revises: *revises,
             is_interim,
             repeated_syn: record.syn_retransmits > 0,
+            has_gateway_error: gateway.as_ref().is_some_and(|gateway| gateway.status >= Some(400)),
         };
         let fine = FineKey {
             client: PeerKey::of(client).unwrap_or(PeerKey::External),
@@ -265,6 +272,7 @@ impl RecordLimiter {
             cause: verdict.cause_codes().next(),
             traffic: *traffic,
             statuses: failure.as_ref().map(|failure| (failure.status, failure.grpc_status)),
+            host: gateway.as_ref().filter(|own| !own.backends.is_empty()).and_then(|own| own.host.as_deref()),
         };
         let key = self.hasher.hash_one((&coarse, &fine));
         if self.tickets.contains_key(&key) || self.groups.has_room(owner) { key } else { self.hasher.hash_one(coarse) }
@@ -334,6 +342,8 @@ impl DifferingFields {
         self.client |= one.client.ip != other.client.ip;
         self.server |= one.server.ip != other.server.ip;
         self.port |= one.server.port != other.server.port;
+        let [one, other] = [one, other].map(|record| record.gateway.as_ref().map(|own| (&own.host, own.other_hosts)));
+        self.host |= one != other;
     }
 }
 

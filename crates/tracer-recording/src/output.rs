@@ -96,6 +96,9 @@ impl OutputRecord {
         let mut public = Record::new(record, &self.origin, self.epoch);
         if let Some(repeated) = repeated {
             public.repeated = Some(to_repeated_flows(*repeated, self.epoch));
+            if let Some(gateway) = &mut public.gateway {
+                gateway.other_hosts |= repeated.various.host;
+            }
         }
         Some(public)
     }
@@ -145,8 +148,8 @@ impl OutputRecord {
 }
 
 fn to_repeated_flows(Repetition { count, since, various }: Repetition, epoch: Epoch) -> RepeatedFlows {
-    let DifferingFields { client, server, port } = various;
-    let various = [(client, "client"), (server, "server"), (port, "port")];
+    let DifferingFields { client, server, port, host } = various;
+    let various = [(client, "client"), (server, "server"), (port, "port"), (host, "host")];
     let various = various.into_iter().filter_map(|(differs, name)| differs.then_some(name.into())).collect();
     RepeatedFlows { count, since: epoch.at(since), various }
 }

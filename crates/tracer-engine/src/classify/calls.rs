@@ -148,7 +148,7 @@ fn find_arrival(flow: &FlowView<'_>) -> Option<(IpAddr, IpAddr, Option<u16>)> {
 /// simulation must not pass the payload through that proxy again. To bypass the proxy, this function pretends that the
 /// client has the sidecar's user ID, whose connections are never captured. A call from a gateway gets `GATEWAY_UID` for
 /// the same purpose.
-pub(super) fn to_accepting_pod(index: &Index, accepted: &Socket, at: Ktime, port: u16, sends: ClientBytes) -> Call {
+pub(crate) fn to_accepting_pod(index: &Index, accepted: &Socket, at: Ktime, port: u16, sends: ClientBytes) -> Call {
     let from = source(index, accepted.remote.ip, at);
     let to = Endpoint::new(accepted.local.ip, port);
     let uid = index
@@ -187,9 +187,11 @@ pub(crate) fn client_bytes(payload: &Payload) -> ClientBytes {
             let sni = if hello.sni.is_none() && hello.complete { MaybeKnown::Known(None) } else { known(&hello.sni) };
             ClientBytes::Tls { sni, alpn: hello.alpn.clone() }
         }
-        Payload::TlsAnswer { .. } | Payload::HttpResponse(_) | Payload::Http2Response { .. } | Payload::Other => {
-            ClientBytes::Other
-        }
+        Payload::TlsAnswer { .. }
+        | Payload::HttpResponse(_)
+        | Payload::Http2Response { .. }
+        | Payload::Http10 { .. }
+        | Payload::Other => ClientBytes::Other,
     }
 }
 

@@ -10,11 +10,12 @@ use crate::flow::{
 };
 use crate::record::{
     Attribution, DataplaneMode, DropSummary, EvidenceKind, EvidenceLine, Failure, FlowId, FlowOutcome, FlowRecord,
-    LegKind, LegRecord, Party, Reporter, ResetBy, SeenFrom, Simulation, Traffic, VerdictScope,
+    GatewayVisit, LegKind, LegRecord, Party, Reporter, ResetBy, SeenFrom, Simulation, Traffic, VerdictScope,
 };
 use crate::socket::{ConnectError, Payload};
 use smallvec::SmallVec;
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 use tracer_istio::explain::find_revision_caveat;
 use tracer_istio::mesh::facts::{Enrolment, ObjectKey, Pod};
 use tracer_istio::mesh::index::{AddressOwner, Index};
@@ -22,14 +23,14 @@ use tracer_istio::net::ZTUNNEL_MARK;
 use tracer_istio::net::{Endpoint, Ktime, Name};
 use tracer_istio::party::{called_party, chosen_service, party};
 use tracer_istio::verdict::{Basis, CandidateReason, Cause, Causes, Class, Reason, Security, Symptom, Verdict};
-use tracer_istio::walk::outcome::Component;
+use tracer_istio::walk::outcome::{Call, Component};
 
 /// The port of a sidecar's health checks.
-const HEALTH_PORT: u16 = 15021;
+pub(super) const HEALTH_PORT: u16 = 15021;
 /// The port at which a sidecar's agent serves merged metrics and forwards the kubelet's probes.
-const AGENT_PORT: u16 = 15020;
+pub(super) const AGENT_PORT: u16 = 15020;
 /// The port of Envoy's metrics.
-const METRICS_PORT: u16 = 15090;
+pub(super) const METRICS_PORT: u16 = 15090;
 /// istiod's ports. istiod serves configuration and certificates on 15010 in plaintext, and on 15012 by TLS. The API
 /// server calls istiod's webhooks on 15017.
 const ISTIOD_PORTS: [u16; 3] = [15010, 15012, 15017];
@@ -51,6 +52,9 @@ pub struct Classification {
     pub service: Option<ObjectKey>,
     pub evidence: Vec<EvidenceLine>,
     pub failure: Option<Box<Failure>>,
+    /// The gateway that the flow reaches.
+    pub gateway_pod: Option<Arc<Pod>>,
+    pub gateway: Option<Box<GatewayVisit>>,
     /// The simulated calls.
     pub(super) calls: Calls,
     /// For each remaining candidate, the reason and the first cause that the simulation predicted. Deviations, such as
@@ -82,6 +86,8 @@ impl Classification {
             service: chosen_service(index, remaining.iter().map(|candidate| candidate.outcome)),
             evidence: evidence.iter().map(|piece| piece.to_line(root_kind)).collect(),
             failure: None,
+            gateway_pod: None,
+            gateway: None,
             calls: Calls::new(),
             remaining: simulated_reasons(remaining),
             denied_port: tunnelled::find_denied_port(remaining),
@@ -98,6 +104,16 @@ impl Classification {
     /// simulated calls are guesses.
     pub fn fits_no_outcome(&self) -> bool {
         self.remaining.is_empty()
+    }
+
+    /// Returns the simulated call, if there is only one.
+    pub(crate) fn only_call(&self) -> Option<&Call> {
+        self.calls.first().filter(|_| self.calls.len() == 1)
+    }
+
+    /// Makes `call` the simulation behind the verdict. `predicted` is the verdict's reason, if the call leads to it.
+    pub(crate) fn replace_simulation(&mut self, call: Call, predicted: Option<CandidateReason>) {
+        (self.calls, self.remaining) = ([call].into(), predicted.into_iter().collect());
     }
 
     /// Adds the cause `configuration-too-new`: a proxy still used the configuration from before the last change.
@@ -202,6 +218,7 @@ impl Classification {
             events_lost: flow.events_lost,
             simulation: Simulation { as_of, calls: self.calls, remaining: self.remaining },
             failure: self.failure,
+            gateway: self.gateway,
             client,
             server,
         }
@@ -301,6 +318,7 @@ pub(crate) fn unmatched_syn_record(
         // There was no connection, so there is nothing to simulate.
         simulation: Simulation { as_of: *first, calls: SmallVec::new(), remaining: SmallVec::new() },
         failure: None,
+        gateway: None,
     })
 }
 

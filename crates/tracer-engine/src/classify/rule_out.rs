@@ -11,7 +11,7 @@ use crate::writer::{Prescribed, Proxy, possible_writers};
 use std::net::IpAddr;
 use tracer_istio::net::Endpoint;
 use tracer_istio::proxy_headers::HiddenHeaders;
-use tracer_istio::verdict::Reason;
+use tracer_istio::verdict::{Reason, Security};
 use tracer_istio::walk::outcome::{ArrivalEnd, ClientBytes, Component, Hop, HopBytes, HopTarget};
 
 /// Returns whether this evidence contradicts the candidate.
@@ -290,7 +290,13 @@ fn by_answer(tls: bool, http_status: Option<u16>, candidate: &CandidateOutcome<'
     if path.proxy_answers.is_some_and(|status| candidate.is_as_simulated() && Some(status) == http_status) {
         return false;
     }
+    // A gateway's own socket carries the mesh's TLS, and the destination's proxy answers that before it connects.
+    let is_handshake = tls
+        && candidate.outcome.reason == Reason::FromGateway
+        && candidate.outcome.security == Security::MutualTls
+        && path.reaches_envoy();
     match candidate.deviation {
+        Deviation::AppNotListening | Deviation::AppNotReached(_) if is_handshake => false,
         Deviation::AppNotListening
         | Deviation::AppNotReached(_)
         | Deviation::TokenRefused

@@ -5,7 +5,7 @@ use super::clues::ClueKind;
 use super::configuration::by_configuration;
 use super::finding::{Finding, Time};
 use super::sign::Vantage;
-use super::{connects, cuts, lifecycle, network};
+use super::{connects, cuts, gateway, lifecycle, network};
 use crate::flow::SocketRole;
 use crate::record::LegKind;
 use crate::socket::{HttpResponse, ResponseBody};
@@ -19,6 +19,20 @@ use tracer_istio::walk::outcome::{Caveat, Component, Outcome};
 
 /// Explains a response. Returns `None` for an application's own 4xx.
 pub(super) fn explain(case: &Case<'_>, head: HttpResponse) -> Option<Finding> {
+    let Some(gateway) = &case.gateway else { return explain_at(case, head) };
+    let proxies = find_proxies(case, head);
+    if proxies.first().is_none_or(|nearest| nearest.component == Component::DestinationProxy) {
+        return gateway::answers::explain(case, gateway, head);
+    }
+    match possible_writers(head, &proxies, find_hidden_headers(case)).nearest {
+        Some(_) => explain_at(case, head).map(|finding| gateway::answers::blame_connection(case, gateway, finding)),
+        // The proxy before the gateway has replaced the gateway's marks by its own.
+        None => gateway::answers::explain(case, gateway, HttpResponse { upstream_service_time: None, ..head }),
+    }
+}
+
+/// Explains a response by the proxies in the case's outcomes.
+pub(super) fn explain_at(case: &Case<'_>, head: HttpResponse) -> Option<Finding> {
     let writers = possible_writers(head, &find_proxies(case, head), find_hidden_headers(case));
     let is_same = |kind| matches!(kind, ClueKind::AppAnswered { status, body } if status == head.status && (body == head.body || body.is_none() || head.body.is_none()));
     // The client's own proxy marks the answers that it forwards. Without the mark, the application's answer at the same
@@ -59,6 +73,11 @@ pub(super) fn explain(case: &Case<'_>, head: HttpResponse) -> Option<Finding> {
 
 fn find_hidden_headers(case: &Case<'_>) -> HiddenHeaders {
     let index = case.known.index;
+    if let Some(gateway) = case.client.filter(|_| case.is_at_gateway) {
+        let service_time = gateway.ips.iter().any(|ip| case.known.clues.lacks_service_time(*ip))
+            || case.known.clues.lacks_service_time(case.seen.client.ip);
+        return HiddenHeaders::of_pod(index, gateway) | HiddenHeaders { server: false, service_time };
+    }
     let configured = match case.called_pod.filter(|_| case.outcomes.is_empty()) {
         Some(pod) => HiddenHeaders::of_pod(index, pod),
         None => HiddenHeaders::of_call(index, case.client.map(AsRef::as_ref), &case.outcomes, case.seen.at),
@@ -70,14 +89,21 @@ fn find_hidden_headers(case: &Case<'_>) -> HiddenHeaders {
 fn find_proxies(case: &Case<'_>, head: HttpResponse) -> Vec<Proxy> {
     let any = |test: fn(&Outcome) -> bool| case.outcomes.iter().any(test);
     let mut proxies = Vec::new();
-    if any(|outcome| outcome.path.by_waypoint) {
+    if case.is_at_gateway {
+        let on_route = Proxy::on_route(Component::SourceProxy, case.outcomes.iter(), head);
+        proxies.push(Proxy { can_deny: true, ..on_route });
+        // A gateway with unknown routes can have any Envoy behind it.
+        if case.outcomes.is_empty() {
+            return vec![proxies[0], Proxy { can_route: false, ..Proxy::at(Component::DestinationProxy) }];
+        }
+    } else if any(|outcome| outcome.path.by_waypoint) {
         proxies.push(Proxy::on_route(Component::Waypoint, case.outcomes.iter(), head));
     } else if case.is_by_sidecar() && any(|outcome| outcome.path.http_chain || outcome.path.proxy_answers.is_some()) {
         proxies.push(Proxy::on_route(Component::SourceProxy, case.outcomes.iter(), head));
     }
     let has_gateway = any(|outcome| outcome.reason == Reason::ToGateway)
         || case.called_pod.is_some_and(|pod| *pod.enrolment == Enrolment::Gateway);
-    let has_sidecar = match case.seen.vantage {
+    let has_sidecar = match if case.is_at_gateway { Vantage::Source } else { case.seen.vantage } {
         // Without a ready endpoint, the simulation has no path to a server. The answer still came from one.
         Vantage::Source => any(|outcome| outcome.path.reaches_envoy() || outcome.path.hop.is_none()),
         Vantage::Destination => {
@@ -87,7 +113,7 @@ fn find_proxies(case: &Case<'_>, head: HttpResponse) -> Vec<Proxy> {
     };
     let at_server = Proxy::at(Component::DestinationProxy);
     if has_gateway {
-        // The gateway's routes are not simulated, so any Envoy can follow it.
+        // These outcomes end at the gateway, so any Envoy can follow it.
         proxies.extend([at_server; 2]);
     } else if has_sidecar {
         // Behind another proxy, only the body points to this one. So the facts must have the object that it needs.
@@ -121,13 +147,13 @@ pub(super) fn explain_reset(case: &Case<'_>) -> Finding {
     Finding { response_flag, ..cuts::explain_unanswered(case, None) }
 }
 
-fn matching_timeout<'c>(case: &'c Case<'_>) -> Option<&'c Setting<Duration>> {
+pub(super) fn matching_timeout<'c>(case: &'c Case<'_>) -> Option<&'c Setting<Duration>> {
     let waited = case.seen.waited?;
     let timeouts = case.limits.route_timeouts.iter().filter(|timeout| cuts::has_expired(timeout.value, waited));
     timeouts.max_by_key(|timeout| timeout.value)
 }
 
-fn route_timeout(case: &Case<'_>, by: Component) -> Finding {
+pub(super) fn route_timeout(case: &Case<'_>, by: Component) -> Finding {
     let waited = case.seen.waited.map(|waited| format!("The request ended after {}.", Time(waited)));
     let all = &case.limits.route_timeouts;
     // With retries, the request can take several times the timeout of one try.
@@ -172,7 +198,7 @@ fn no_healthy_upstream(case: &Case<'_>, by: Component) -> Finding {
     let is_error = |kind| kind == ClueKind::Failed { is_ejection: false };
     let earlier = case.known.clues.between(case.seen.at.before(ERRORS_BEFORE), case.seen.at);
     let own = earlier
-        .filter(|(pod, clue)| *pod == case.seen.client.ip && clue.peer == case.seen.server && is_error(clue.kind));
+        .filter(|(pod, clue)| *pod == case.seen.own_ip() && clue.peer == case.seen.server && is_error(clue.kind));
     let errors = match own.map(|(_, clue)| clue.count).sum::<u64>() {
         0 => "The client saw no error in the two minutes before; retries may have hidden them.".to_owned(),
         count => format!("In the two minutes before, {count} of the client's requests got other errors."),
@@ -188,6 +214,7 @@ fn other(case: &Case<'_>, head: HttpResponse, writer: Option<Component>) -> (Opt
         case.outcomes.iter().find(|outcome| is_own && outcome.path.proxy_answers == Some(head.status))
     {
         let flag = match outcome.reason {
+            reason if case.is_at_gateway => reason.response_flag(outcome.causes.first().copied()),
             Reason::NoRoute => Some("NR"),
             Reason::NoHealthyUpstream if head.empty_body == Some(true) => Some("NC"),
             _ => None,
@@ -200,7 +227,11 @@ fn other(case: &Case<'_>, head: HttpResponse, writer: Option<Component>) -> (Opt
         401 if caveats.any(|caveat| matches!(caveat, Caveat::UnknownToken { .. })) => {
             Finding::new(Reason::TokenRefused, by)
         }
-        400 | 413 | 426 | 431 => Finding::new(Reason::NotHttpOnHttpPort, by).cause(Cause::InvalidRequest),
+        426 => {
+            let (reason, cause) = (Reason::NotHttpOnHttpPort, Some(Cause::Http10));
+            return (reason.response_flag(cause), Finding::new(reason, by).cause(cause));
+        }
+        400 | 413 | 431 => Finding::new(Reason::NotHttpOnHttpPort, by).cause(Cause::InvalidRequest),
         _ => by_configuration(case).unwrap_or_default(),
     };
     (None, finding)

@@ -1,12 +1,13 @@
 //! One failure with its surroundings: the simulated call, the pods that may have served it, and the clues of that time.
 
 use super::clues::{Clue, ClueKind, ClueTable};
+use super::gateway::{GatewayCall, Gateways};
 use super::old_route;
 use super::sign::{Sighting, Sign, Vantage};
-use crate::classify::client_bytes;
+use crate::classify::{client_bytes, find_accepting_gateway, find_called_gateway, to_accepting_pod};
 use crate::flow::SocketRole;
 use crate::record::LegKind;
-use crate::socket::Payload;
+use crate::socket::{Payload, Socket};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +29,7 @@ pub(super) struct Knowledge<'a> {
     pub index: &'a Index,
     pub timeline: &'a Timeline,
     pub clues: &'a ClueTable,
+    pub gateways: &'a Gateways,
 }
 
 pub(super) struct Case<'a> {
@@ -46,6 +48,10 @@ pub(super) struct Case<'a> {
     /// The verdict on a new connection, if `call` and `outcomes` describe an older one that takes another route.
     pub new_route: Option<Verdict>,
     pub limits: CallLimits,
+    /// The gateway that the call reaches.
+    pub gateway: Option<GatewayCall>,
+    /// Whether `client`, `call` and `outcomes` describe the gateway's part of a call ([`Case::at_gateway`]).
+    pub is_at_gateway: bool,
     /// The clues about this call's servers, from the start of the request until its failure, oldest first.
     pub clues: Vec<Related<'a>>,
 }
@@ -67,10 +73,11 @@ impl<'a> Knowledge<'a> {
             Vantage::Source | Vantage::Destination => self.pod_with(seen.client.ip, seen.at),
             Vantage::Local => None,
         };
+        let sends = || first_payload.map_or_else(|| assumed_bytes(seen), client_bytes);
         let call = (seen.vantage == Vantage::Source && seen.role == SocketRole::App).then(|| Call {
             from: client.map_or(CallSource::Ip(seen.client.ip), |pod| CallSource::Pod(pod.key.clone())),
             to: seen.server,
-            sends: first_payload.map_or_else(|| assumed_bytes(seen), client_bytes),
+            sends: sends(),
             uid: client.filter(|pod| *pod.enrolment == Enrolment::Gateway).map(|_| seen.socket.owner.uid),
             request: None,
             circumstances: Circumstances::default(),
@@ -80,12 +87,32 @@ impl<'a> Knowledge<'a> {
         let asked = seen.at.before(seen.waited.unwrap_or_default());
         let limits = limits.unwrap_or_default();
         let called_pod = self.pod_with(seen.server.ip, seen.at).filter(|_| !is_balanced(&outcomes, seen.server.ip));
-        let (new_route, clues) = (None, Vec::new());
-        let mut case =
-            Case { known: self, seen, asked, until, client, called_pod, call, outcomes, new_route, limits, clues };
-        let nearby = self.clues.between(asked.before(SLACK), until + SLACK);
-        case.clues = nearby.filter_map(|(pod, clue)| case.relate(pod, clue)).collect();
-        case.clues.sort_by_key(|related| related.clue.last);
+        let gateway = match (&call, seen.role) {
+            (Some(call), _) => find_called_gateway(self.index, outcomes.iter(), seen.at).map(|pod| (pod, call.clone())),
+            (None, SocketRole::Accepted) => find_accepting_gateway(self.index, &seen.socket, seen.at).map(|pod| {
+                let socket = Socket { remote: seen.client, ..seen.socket };
+                (pod, to_accepting_pod(self.index, &socket, seen.at, seen.server.port, sends()))
+            }),
+            (None, _) => None,
+        };
+        let gateway = gateway.map(|(pod, call)| self.gateways.follow(self.index, pod, call, first_payload, seen.at));
+        let (new_route, clues, is_at_gateway) = (None, Vec::new(), false);
+        let mut case = Case {
+            known: self,
+            seen,
+            asked,
+            until,
+            client,
+            called_pod,
+            call,
+            outcomes,
+            new_route,
+            limits,
+            gateway,
+            is_at_gateway,
+            clues,
+        };
+        case.find_clues();
         old_route::follow_old_route(&mut case);
         case
     }
@@ -119,13 +146,46 @@ pub(super) fn has_sidecar(pod: &Pod) -> bool {
 }
 
 impl<'a> Case<'a> {
+    /// Returns the same failure as the gateway sees it: the gateway is the client's proxy, and has these `outcomes`.
+    pub(super) fn at_gateway(&self, pod: &'a Arc<Pod>, call: Call, outcomes: Vec<Outcome>) -> Self {
+        let mut case = Case {
+            limits: limits::call_limits(self.known.index, &call, &outcomes, self.seen.at),
+            client: Some(pod),
+            called_pod: None,
+            call: Some(call),
+            outcomes,
+            new_route: None,
+            gateway: None,
+            is_at_gateway: true,
+            clues: Vec::new(),
+            ..*self
+        };
+        case.find_clues();
+        case
+    }
+
+    fn find_clues(&mut self) {
+        let nearby = self.known.clues.between(self.asked.before(SLACK), self.until + SLACK);
+        self.clues = nearby.filter_map(|(pod, clue)| self.relate(pod, clue)).collect();
+        self.clues.sort_by_key(|related| related.clue.last);
+    }
+
+    /// Returns whether this is an address of the client, or of the gateway that stands in for it.
+    fn is_client(&self, ip: IpAddr) -> bool {
+        match self.client {
+            Some(gateway) if self.is_at_gateway => gateway.ips.contains(&ip),
+            _ => ip == self.seen.client.ip,
+        }
+    }
+
     /// Returns the clue if it is about this call. `pod` is the address of the pod whose socket showed it.
     fn relate(&self, pod: IpAddr, clue: &'a Clue) -> Option<Related<'a>> {
-        let is_own = pod == self.seen.client.ip;
+        // On a gateway's own flow to a backend, its other connections belong to other flows.
+        let is_own = self.is_client(pod) && (self.is_at_gateway || !self.known.gateways.has_address(pod));
         let server_ip = match clue.leg {
             LegKind::Upstream if is_own => clue.peer.ip,
             LegKind::Capture if is_own => return Some(Related { clue, server: None }),
-            LegKind::Inbound if clue.peer.ip == self.seen.client.ip || self.seen.vantage == Vantage::Local => pod,
+            LegKind::Inbound if self.is_client(clue.peer.ip) || self.seen.vantage == Vantage::Local => pod,
             LegKind::Local => pod,
             _ => return None,
         };
@@ -164,11 +224,21 @@ impl<'a> Case<'a> {
     }
 
     fn is_port_of(&self, pod: &Pod, port: u16) -> bool {
+        if self.is_at_gateway {
+            let mut hops = self.outcomes.iter().filter_map(|outcome| outcome.path.hop.as_ref());
+            return port == HBONE_PORT
+                || hops.any(|hop| !matches!(&hop.to, HopTarget::OneOf(all) if all.iter().all(|to| to.port != port)));
+        }
         let called = self.seen.server.port;
         let targets = limits::target_ports(self.known.index, &self.limits.services, called, pod);
         // An inbound socket does not always show the called port.
         let is_unknown = targets.is_empty() && (self.called_pod.is_none() || self.seen.role == SocketRole::Inbound);
         port == called || port == HBONE_PORT || targets.contains(&port) || is_unknown
+    }
+
+    /// Names the client in a sentence about its proxy or its pod.
+    pub(super) fn client_noun(&self) -> &'static str {
+        if self.is_at_gateway { "gateway" } else { "client" }
     }
 
     /// Returns the latest clue on this leg that `matches`.
@@ -189,8 +259,10 @@ impl<'a> Case<'a> {
         of(true).chain(of(false))
     }
 
-    /// Returns whether the client's own sidecar handles the call.
+    /// Returns whether the client's own sidecar handles the call, or a gateway in its place.
     pub(super) fn is_by_sidecar(&self) -> bool {
-        self.client.is_some_and(|pod| has_sidecar(pod)) && self.outcomes.iter().any(|outcome| outcome.path.captured)
+        self.is_at_gateway
+            || self.client.is_some_and(|pod| has_sidecar(pod))
+                && self.outcomes.iter().any(|outcome| outcome.path.captured)
     }
 }

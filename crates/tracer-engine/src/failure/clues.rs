@@ -6,8 +6,8 @@ use crate::evidence::NO_SOCKET;
 use crate::flow::{Side, SocketRole, SocketView};
 use crate::record::LegKind;
 use crate::socket::{
-    AnswerError, Close, ConnectError, ConntrackFull, Direction, DroppedSegment, Payload, ResponseBody, Segment,
-    SocketChange, SocketEvent,
+    AnswerError, Close, ConnectError, ConntrackFull, Direction, DroppedSegment, HttpResponse, Payload, ResponseBody,
+    Segment, SocketChange, SocketEvent,
 };
 use crate::writer::shows_hidden_service_time;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
@@ -51,6 +51,8 @@ pub(super) enum ClueKind {
         status: u16,
         body: Option<ResponseBody>,
     },
+    /// A gateway answered 504 in plaintext.
+    GatewayTimedOut,
     /// A client on this node saw a failure. `is_ejection` is set for `no healthy upstream`.
     Failed {
         is_ejection: bool,
@@ -102,17 +104,26 @@ const IDLE_RETENTION: Duration = Duration::from_hours(2);
 const ISTIOD_PORTS: [u16; 2] = [15010, 15012];
 
 impl ClueTable {
-    pub(super) fn note_socket(&mut self, event: &SocketEvent, view: &SocketView) {
+    pub(super) fn note_socket(&mut self, event: &SocketEvent, view: &SocketView, is_of_gateway: bool) {
         let SocketEvent { at, socket, change } = event;
         if ISTIOD_PORTS.contains(&socket.remote.port) {
             return self.note_istiod(event);
         }
+        // A gateway's connections to its backends are flows, and also the upstream legs of its clients' requests.
+        let as_proxy = SocketView { role: SocketRole::Proxy, ..*view };
+        let view = if is_of_gateway && view.role == SocketRole::App { &as_proxy } else { view };
+        let is_to_client = is_of_gateway && view.role == SocketRole::Accepted;
         match change {
             SocketChange::Connected { .. } | SocketChange::Accepted { .. } | SocketChange::Found => {
                 self.note_opening(event, view);
             }
-            SocketChange::FirstBytes { direction: Direction::Received, payload: Payload::HttpResponse(head) }
-                if shows_hidden_service_time(*head) =>
+            SocketChange::Answered(answer) if is_to_client => {
+                if let Some(AnswerError::Response { head: HttpResponse { status: 504, .. }, .. }) = answer.error {
+                    self.add_of_leg(event, view, ClueKind::GatewayTimedOut, None);
+                }
+            }
+            SocketChange::FirstBytes { direction, payload: Payload::HttpResponse(head) }
+                if shows_hidden_service_time(*head) && (*direction == Direction::Received || is_to_client) =>
             {
                 insert_bounded(&mut self.without_relay_header, socket.local.ip, *at);
             }
@@ -159,10 +170,9 @@ impl ClueTable {
             Sign::Answer(AnswerError::Response { head, .. }) if head.body == Some(ResponseBody::NoHealthyUpstream)
         );
         if seen.vantage != Vantage::Local && !seen.is_doubtful() {
-            let pod = if seen.vantage == Vantage::Source { seen.client.ip } else { seen.server.ip };
             let (leg, peer, kind) = (LegKind::App, seen.server, ClueKind::Failed { is_ejection });
             self.add(
-                pod,
+                seen.own_ip(),
                 Clue {
                     first: seen.at,
                     last: seen.at,
@@ -301,6 +311,7 @@ impl ClueTable {
             SocketRole::Local => (remote.ip, LegKind::Local, remote),
             SocketRole::Inbound => (local.ip, LegKind::Inbound, Endpoint { port: 0, ..remote }),
             SocketRole::Capture => (remote.ip, LegKind::Capture, local),
+            SocketRole::Accepted if kind == ClueKind::GatewayTimedOut => (local.ip, LegKind::App, local),
             SocketRole::App | SocketRole::Dns | SocketRole::Accepted => return,
         };
         let at = ending.map_or(event.at, |ending| ending.at);

@@ -20,8 +20,10 @@ pub(super) fn explain(case: &Case<'_>, writer: Option<Component>) -> Finding {
     let upstream = || by_configuration(case).or_else(|| by_handshake(case)).or_else(|| by_upstream(case));
     match writer {
         Some(Component::SourceProxy) => upstream().unwrap_or_else(|| {
-            Finding::default()
-                .say("The client's proxy could not connect, but none of its attempts was seen.".to_owned())
+            Finding::default().say(format!(
+                "The {}'s proxy could not connect, but none of its attempts was seen.",
+                case.client_noun()
+            ))
         }),
         _ if local.is_some() => refused_by_app(case, local),
         _ => {

@@ -2,6 +2,7 @@
 
 use super::case::Related;
 use super::clues::ClueKind;
+use super::gateway::Passage;
 use crate::evidence::describe_failure;
 use crate::flow::Side;
 use crate::record::{EvidenceKind, EvidenceLine, LegKind};
@@ -38,6 +39,8 @@ pub(super) struct Finding {
     pub server: Option<Arc<Pod>>,
     pub fix: Option<Fix>,
     pub push_again: Option<ObjectKey>,
+    /// Set if a gateway's routes were part of the judgement.
+    pub passage: Option<Box<Passage>>,
 }
 
 impl Finding {
@@ -108,7 +111,9 @@ impl Finding {
             ClueKind::AppAnswered { status, .. } => {
                 (EvidenceKind::Answer, format!("{peer}: the application answered {status}"))
             }
-            ClueKind::Failed { .. } => (EvidenceKind::Answer, format!("{peer}: a request failed")),
+            ClueKind::Failed { .. } | ClueKind::GatewayTimedOut => {
+                (EvidenceKind::Answer, format!("{peer}: a request failed"))
+            }
         };
         self.evidence.push(EvidenceLine { kind, leg: clue.leg, text: text.into() });
         self.at_pod(server)

@@ -7,12 +7,13 @@
 use super::case::{Case, Knowledge};
 use super::clues::ClueKind;
 use super::finding::Finding;
+use super::gateway::Passage;
 use super::groups::GroupKey;
 use super::sign::{Sighting, Sign};
 use super::{FailureTracker, PATIENCE, connects, judge, lifecycle, report};
 use crate::classify::Classification;
 use crate::flow::{FlowView, SocketRole, SocketView};
-use crate::record::{EvidenceKind, Failure, FlowId, LegKind};
+use crate::record::{EvidenceKind, Failure, FlowId, GatewayVisit, LegKind};
 use crate::socket::{ConnectError, Payload, SocketChange, SocketEvent};
 use rustc_hash::FxHashMap;
 use std::collections::HashMap;
@@ -42,6 +43,7 @@ struct Judgement {
 }
 
 const MAX_ENTRIES: usize = 16_384;
+const MAX_RECENT: usize = 1024;
 /// How long a judgement is reused.
 const REUSE: Duration = Duration::from_millis(100);
 /// No flow waits longer than this for its verdict, unless it is evicted.
@@ -59,6 +61,10 @@ impl FirstRequests {
         }
     }
 
+    pub(super) fn holds_answer(&self, flow: FlowId) -> bool {
+        self.held.get(&flow).is_some_and(|held| matches!(held.0.sign, Sign::Answer(_)))
+    }
+
     pub(super) fn sweep(&mut self, now: Ktime) {
         self.held.retain(|_, held| now.since(held.0.noticed) < MAX_HELD);
         self.recent.clear();
@@ -74,7 +80,8 @@ impl FirstRequests {
         rules: fn(&Case<'_>) -> Option<Finding>,
         is_due: bool,
     ) -> Judgement {
-        let key = GroupKey::of(seen);
+        let is_from_outside = seen.is_at_gateway && known.pod_with(seen.client.ip, seen.at).is_none();
+        let key = if is_from_outside { GroupKey::of_any_client(seen) } else { GroupKey::of(seen) };
         let is_usable = |(at, judgement): &&(Ktime, Judgement)| {
             let is_final = judgement.finding.as_ref().is_none_or(|finding| finding.is_final);
             at.0.abs_diff(seen.at.0) < REUSE.as_nanos() as u64 && (is_final || !is_due)
@@ -88,7 +95,7 @@ impl FirstRequests {
             Some(finding) if !finding.is_app_error => report::verdict(&case, finding),
             _ => report::route_verdict(&case),
         };
-        if self.recent.len() >= MAX_ENTRIES {
+        if self.recent.len() >= MAX_RECENT {
             self.recent.clear();
         }
         self.recent.insert(key, (seen.at, Judgement { finding: finding.clone(), verdict: verdict.clone() }));
@@ -108,7 +115,7 @@ impl FailureTracker {
         may_wait: bool,
     ) -> Option<Ktime> {
         let id = FlowId(flow.root.key().serial());
-        let known = Knowledge { index, timeline: &self.timeline, clues: &self.clues };
+        let known = Knowledge { index, timeline: &self.timeline, clues: &self.clues, gateways: &self.gateways };
         let held = if self.first_requests.held.is_empty() { None } else { self.first_requests.held.remove(&id) };
         let Some(held) = held else {
             if let Some(seen) = failed_connect(flow, result, now) {
@@ -201,6 +208,8 @@ fn is_open(result: &Classification, finding: Option<&Finding>) -> bool {
     let has = |kind: EvidenceKind| result.evidence.iter().any(|line| line.kind == kind);
     let is_by_server = finding.is_some_and(|finding| finding.written_by != Some(Component::SourceProxy));
     match result.verdict.reason {
+        // The classifier does not look behind a gateway.
+        _ if finding.is_some_and(|finding| finding.passage.is_some() && !finding.is_app_error) => true,
         None => result.verdict.candidates.iter().any(|candidate| CONNECT_REASONS.contains(&candidate.reason)),
         Some(Reason::FactsContradictEvidence) => true,
         Some(Reason::AppNotListening) => {
@@ -245,7 +254,13 @@ fn replaces(result: &Classification, seen: &Sighting, finding: &Finding, is_open
 
 fn adopt(result: &mut Classification, seen: &Sighting, Judgement { finding, mut verdict }: Judgement) {
     let Some(finding) = finding else { return };
-    if verdict.reason.is_none() {
+    if let Some(Passage { call, visit }) = finding.passage.as_deref().cloned() {
+        let predicted = finding.reason.filter(|_| finding.is_simulated);
+        result.replace_simulation(call, predicted.map(|reason| CandidateReason { reason, cause: finding.cause }));
+        let status = result.gateway.as_ref().and_then(|visit| visit.status);
+        (result.gateway, verdict.security) =
+            (Some(Box::new(GatewayVisit { status, ..visit })), result.verdict.security);
+    } else if verdict.reason.is_none() {
         // The simulation's own rejections are still possible.
         let is_simulated = |reason: Reason| reason.class() == Class::Rejected && !CONNECT_REASONS.contains(&reason);
         verdict.candidates.extend(result.verdict.candidates.iter().filter(|one| is_simulated(one.reason)).cloned());

@@ -4,17 +4,18 @@ use super::sign::{Sighting, Sign, Vantage};
 use crate::socket::{Close, FinSender, Payload, Reset, SocketEvent, Stall};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, HashMap};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
-use tracer_istio::net::{Cookie, Endpoint, Ktime, NetNs};
+use tracer_istio::net::{Cookie, Endpoint, Ktime, Name, NetNs};
 
 /// What the failures of a group have in common.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub(super) struct GroupKey {
     sign: Sign,
     vantage: Vantage,
     client: IpAddr,
     server: Endpoint,
+    host: Option<Name>,
 }
 
 #[derive(Debug)]
@@ -48,22 +49,47 @@ pub(super) struct GroupTable {
 const WINDOW: Duration = Duration::from_secs(1);
 /// The largest number of groups that one network namespace can begin in a second. Other pods keep their own share.
 const MAX_GROUPS_PER_NETNS: usize = 64;
+/// A gateway has any number of clients and hosts. Beyond its share, it can begin groups that leave out the client, and
+/// then groups that also leave out the host, up to these totals.
+const MAX_GROUPS_WITHOUT_CLIENT: usize = 96;
+const MAX_GROUPS_WITHOUT_HOST: usize = 128;
+const ANY_CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const MAX_HANGING: usize = 65_536;
 
 impl GroupKey {
     pub(super) fn of(seen: &Sighting) -> Self {
-        Self { sign: seen.sign, vantage: seen.vantage, client: seen.client.ip, server: seen.server }
+        Self {
+            sign: seen.sign,
+            vantage: seen.vantage,
+            client: seen.client.ip,
+            server: seen.server,
+            host: seen.host.clone(),
+        }
+    }
+
+    pub(super) fn of_any_client(seen: &Sighting) -> Self {
+        Self { client: ANY_CLIENT, ..Self::of(seen) }
     }
 }
 
 impl GroupTable {
-    pub(super) fn add(&mut self, seen: Sighting, first_payload: impl FnOnce() -> Option<Payload>) {
+    pub(super) fn add(&mut self, mut seen: Sighting, first_payload: impl FnOnce() -> Option<Payload>) {
         if let Some(stall) = seen.stall.filter(|_| self.hanging.len() < MAX_HANGING) {
             self.hanging.insert(seen.socket.cookie, (seen.at, stall));
         }
-        let (key, netns) = (GroupKey::of(&seen), seen.socket.owner.netns);
+        let netns = seen.socket.owner.netns;
+        let (begun, newest) = self.by_netns.get(&netns).copied().unwrap_or_default();
+        let lacks_room = |seen: &Sighting, limit| begun >= limit && !self.collecting.contains_key(&GroupKey::of(seen));
+        let (mut limit, mut has_host) = (MAX_GROUPS_PER_NETNS, true);
+        if seen.is_at_gateway && lacks_room(&seen, limit) {
+            (seen.client, limit) = (Endpoint::new(ANY_CLIENT, 0), MAX_GROUPS_WITHOUT_CLIENT);
+            if lacks_room(&seen, limit) {
+                (seen.host, has_host, limit) = (None, false, MAX_GROUPS_WITHOUT_HOST);
+            }
+        }
+        let key = GroupKey::of(&seen);
         let own = self.collecting.get(&key).copied();
-        let full = || self.by_netns.get(&netns).filter(|(count, _)| *count >= MAX_GROUPS_PER_NETNS).map(|(_, id)| *id);
+        let full = || (begun >= limit).then_some(newest);
         if let Some(id) = own.or_else(full)
             && let Some(group) = self.groups.get_mut(&id)
         {
@@ -81,7 +107,8 @@ impl GroupTable {
         (*count, *newest) = (*count + 1, id);
         self.collecting.insert(key, id);
         let (began, last) = (seen.noticed, seen.at);
-        self.groups.insert(id, Group { seen, first_payload: first_payload(), began, last, others: 0 });
+        self.groups
+            .insert(id, Group { seen, first_payload: first_payload().filter(|_| has_host), began, last, others: 0 });
     }
 
     /// Notes a further retransmission. Returns whether the stall is already in a group.

@@ -3,7 +3,7 @@
 use super::case::Case;
 use super::finding::Finding;
 use super::sign::{Sign, Vantage};
-use super::{answers, connects, cuts, network, old_route};
+use super::{answers, connects, cuts, gateway, network, old_route};
 use crate::flow::Side;
 use crate::socket::AnswerError;
 
@@ -14,6 +14,7 @@ pub(super) fn judge(case: &Case<'_>) -> Option<Finding> {
         Sign::Answer(AnswerError::Trailers { .. }) => answers::app_error(case, None),
         Sign::Answer(AnswerError::StreamReset(_) | AnswerError::GoAway(_)) => answers::explain_reset(case),
         Sign::Cut { .. } => cuts::explain_close(case)?,
+        Sign::GaveUp(_) => gateway::answers::explain_timeout(case)?,
         Sign::Hung => network::explain_stall(case)?,
         Sign::StateLost => network::state_lost(case),
         Sign::HandshakeFailed => connects::handshake_failed(case, Side::Client, case.called_pod),

@@ -154,7 +154,7 @@ pub(super) fn describe_client(case: &Case<'_>) -> Option<String> {
     let own = case.known.timeline.pod_events(Ktime(0)).filter(|event| event.pod.uid == client.uid);
     own.rev().find_map(|event| match &event.kind {
         PodEventKind::Terminating if event.at <= case.until + WATCH_DELAY => {
-            Some(format!("The client's own pod was being deleted. {}", describe_shutdown(case, client)))
+            Some(format!("The {}'s own pod was being deleted. {}", case.client_noun(), describe_shutdown(case, client)))
         }
         PodEventKind::Exited(exit)
             if exit.is_proxy() && event.at + SLACK >= case.seen.at && !event.pod.is_terminating() =>
@@ -184,11 +184,10 @@ pub(super) fn lost_istiod(case: &Case<'_>, pod: Option<&Arc<Pod>>) -> Option<Str
 pub(super) fn out_of_date(case: &Case<'_>, old: Option<&Arc<Pod>>) -> Finding {
     let chosen =
         old.map_or_else(|| "an address that no pod has".to_owned(), |pod| format!("the deleted pod {}", pod.key));
-    let called = case
-        .limits
-        .services
-        .first()
-        .map(|service| format!("The client called Service {service}, and its proxy chose {chosen}."));
+    let called =
+        case.limits.services.first().map(|service| {
+            format!("The {} called Service {service}, and its proxy chose {chosen}.", case.client_noun())
+        });
     let finding = Finding::new(Reason::StalePodIp, Component::Network).cause(Cause::ProxyOutOfDate);
     finding.at_pod(old).say(called).say(lost_istiod(case, case.client))
 }

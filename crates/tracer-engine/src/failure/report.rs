@@ -3,6 +3,7 @@
 use super::case::{Case, SLACK};
 use super::clues::ClueKind;
 use super::finding::{Finding, Time};
+use super::gateway::{GatewayCall, Passage};
 use super::groups::Group;
 use super::sign::{Sighting, Sign, Vantage};
 use crate::classify::{find_assumption, traffic_between};
@@ -52,6 +53,13 @@ pub(super) fn failure_record(case: &Case<'_>, group: &Group, finding: Finding) -
     }
     let remaining =
         finding.reason.filter(|_| finding.is_simulated).map(|reason| CandidateReason { reason, cause: finding.cause });
+    let (calls, mut gateway) = match finding.passage.clone().map(|passage| *passage) {
+        Some(Passage { call, visit }) => ([call].into(), Some(visit)),
+        None => (case.call.iter().cloned().collect(), case.gateway.as_ref().map(GatewayCall::visit)),
+    };
+    if let Some(visit) = &mut gateway {
+        visit.other_hosts |= group.others > 0;
+    }
     let assumption = find_assumption(index, &client, &server);
     Some(FlowRecord {
         at: group.last,
@@ -78,12 +86,9 @@ pub(super) fn failure_record(case: &Case<'_>, group: &Group, finding: Finding) -
         evidence: [sign_line(seen, finding.written_by)].into_iter().chain(finding.evidence).chain(assumption).collect(),
         drops: Vec::new(),
         events_lost: 0,
-        simulation: Simulation {
-            as_of: seen.at,
-            calls: case.call.iter().cloned().collect(),
-            remaining: remaining.into_iter().collect(),
-        },
+        simulation: Simulation { as_of: seen.at, calls, remaining: remaining.into_iter().collect() },
         failure: Some(Box::new(failure)),
+        gateway: gateway.map(Box::new),
     })
 }
 
@@ -183,7 +188,7 @@ fn outcome(seen: &Sighting) -> FlowOutcome {
     match seen.sign {
         Sign::Answer(_) | Sign::Hung => FlowOutcome::Established,
         Sign::Cut { reset: true, .. } | Sign::StateLost => FlowOutcome::Reset,
-        Sign::Cut { reset: false, .. } | Sign::HandshakeFailed => FlowOutcome::Closed,
+        Sign::Cut { reset: false, .. } | Sign::HandshakeFailed | Sign::GaveUp(_) => FlowOutcome::Closed,
         Sign::ConnectFailed(_) => FlowOutcome::Refused,
     }
 }
@@ -191,7 +196,7 @@ fn outcome(seen: &Sighting) -> FlowOutcome {
 fn sign_line(seen: &Sighting, written_by: Option<Component>) -> EvidenceLine {
     let kind = match seen.sign {
         Sign::Answer(_) => EvidenceKind::Answer,
-        Sign::Cut { .. } | Sign::HandshakeFailed => EvidenceKind::Closed,
+        Sign::Cut { .. } | Sign::HandshakeFailed | Sign::GaveUp(_) => EvidenceKind::Closed,
         Sign::Hung => EvidenceKind::Retransmit,
         Sign::StateLost => EvidenceKind::Reset,
         Sign::ConnectFailed(_) => EvidenceKind::LocalRefused,
@@ -231,6 +236,7 @@ fn describe_sign(seen: &Sighting, written_by: Option<Component>) -> String {
         Sign::Hung => {
             format!("no acknowledgement of {} retransmissions", seen.stall.map_or(0, |stall| stall.retransmits))
         }
+        Sign::GaveUp(_) => format!("no answer, and the gateway closed its connection{after}"),
         Sign::StateLost => "packets without the connection's address translation".to_owned(),
         Sign::HandshakeFailed => "a TLS alert in the handshake".to_owned(),
         Sign::ConnectFailed(_) => "a refused connect".to_owned(),

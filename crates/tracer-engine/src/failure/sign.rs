@@ -1,14 +1,15 @@
 //! Reads from one event of a socket whether a request failed. Healthy endings give no sign: a client that closes or
 //! cancels, and a server that closes while no request is open.
 
+use super::gateway::connections::find_expired_timeout;
 use crate::flow::{ReportedVerdict, Side, SocketRole, SocketView, is_sidecar_to_app};
 use crate::socket::{
     Answer, AnswerError, Close, ConnectError, Crossing, Dialogue, Direction, FinSender, Protocol, Reset, ResponseBody,
     Socket, SocketChange, SocketEvent, Stall,
 };
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
-use tracer_istio::net::{Endpoint, Ktime, ZTUNNEL_MARK};
+use tracer_istio::net::{Endpoint, Ktime, Name, ZTUNNEL_MARK};
 use tracer_istio::verdict::{CandidateReason, Class};
 
 /// The way in which a request failed.
@@ -26,6 +27,8 @@ pub(super) enum Sign {
     StateLost,
     /// The client of an inbound connection ended the TLS handshake with an alert.
     HandshakeFailed,
+    /// A gateway closed its connection to a backend when this timeout of some route had passed.
+    GaveUp(Duration),
     /// A connect failed. This is a sign only on a sidecar's socket to its application, and for a whole flow.
     ConnectFailed(ConnectError),
 }
@@ -66,6 +69,10 @@ pub(super) struct Sighting {
     /// The client's address is unspecified for [`Vantage::Local`].
     pub client: Endpoint,
     pub server: Endpoint,
+    /// The Host or the server name in the first bytes of the connection.
+    pub host: Option<Name>,
+    /// Whether a gateway has accepted the socket.
+    pub is_at_gateway: bool,
     pub flow: u64,
     pub verdict: Option<ReportedVerdict>,
     /// For a first request, the rejections among the candidates of its flow.
@@ -218,6 +225,20 @@ impl Sighting {
         }
     }
 
+    /// Returns a sign if this event of a gateway's socket looks like the end of a request by one of the `timeouts`.
+    pub(super) fn of_timeout<'t>(
+        event: &SocketEvent,
+        view: &SocketView,
+        timeouts: impl FnOnce() -> &'t [Duration],
+    ) -> Option<Self> {
+        let (SocketChange::Closed(close), SocketRole::App) = (&event.change, view.role) else { return None };
+        // The backend's FIN can overtake the gateway's own, in answer to its `close_notify`. The gateway does not read it.
+        let ending =
+            Ending::of(event.at, close, view.side).filter(|ending| ending.by == Side::Client || close.unread)?;
+        let (timeout, waited) = find_expired_timeout(&ending, timeouts())?;
+        Some(Self { at: ending.at, waited: Some(waited), ..Self::new(event, view, Sign::GaveUp(timeout)) })
+    }
+
     pub(super) fn new(event: &SocketEvent, view: &SocketView, sign: Sign) -> Self {
         let Socket { local, remote, .. } = event.socket;
         let (mut client, server) = if view.side == Side::Client { (local, remote) } else { (remote, local) };
@@ -238,6 +259,8 @@ impl Sighting {
             role: view.role,
             client,
             server,
+            host: None,
+            is_at_gateway: false,
             flow: view.flow,
             verdict: view.verdict,
             rejections: Vec::new(),
@@ -331,6 +354,11 @@ impl Sighting {
     pub(super) fn is_reported_by_its_flow(&self) -> bool {
         let is_rejected = self.verdict.is_some_and(|verdict| verdict.class == Class::Rejected);
         self.is_first && (is_rejected || self.is_doubtful())
+    }
+
+    /// Returns the address of the pod whose socket showed the sign.
+    pub(super) fn own_ip(&self) -> IpAddr {
+        if self.vantage == Vantage::Source { self.client.ip } else { self.server.ip }
     }
 
     /// Returns whether this is a failure only if a known reason explains it.

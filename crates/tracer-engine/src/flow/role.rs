@@ -183,7 +183,9 @@ pub(super) fn side_of_adopted(socket: &Socket, change: &SocketChange, proxy: Opt
     }
     if let SocketChange::FirstBytes { direction, payload } = change {
         let is_request = match payload {
-            Payload::Http1 { .. } | Payload::Http2 { .. } | Payload::ClientHello(_) => Some(true),
+            Payload::Http1 { .. } | Payload::Http10 { .. } | Payload::Http2 { .. } | Payload::ClientHello(_) => {
+                Some(true)
+            }
             Payload::TlsAnswer { .. } | Payload::HttpResponse(_) | Payload::Http2Response { .. } => Some(false),
             Payload::Other => None,
         };

@@ -1,14 +1,18 @@
 //! Flows through ingress and egress gateways.
 
 use crate::lab::{Cluster, Lab, check, endpoint, flows};
-use crate::wire::{Process, Sender, payloads};
+use crate::wire::{Connection, Process, Sender, payloads};
+use std::net::Ipv4Addr;
 use std::time::Duration;
-use tracer_engine::record::{Attribution, Traffic};
-use tracer_engine::socket::{CgroupOwner, Payload, ResponseBody};
+use tracer_engine::record::{Attribution, FlowRecord, Record, Traffic};
+use tracer_engine::socket::{
+    Answer, AnswerError, CgroupOwner, Direction, HttpResponse, Payload, ResponseBody, SocketChange, SocketEvent,
+};
 use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_istio::mesh::facts::MtlsMode;
 use tracer_istio::net::{CgroupId, Ktime, NetNs};
 use tracer_istio::verdict::Reason;
+use tracer_istio::walk::outcome::Component;
 
 const GATEWAY: &str = "istio-ingress/ingress-0";
 const WEB: &str = "shop/web-0";
@@ -73,25 +77,106 @@ fn classifies_plaintext_from_a_gateway_to_a_pod_without_a_sidecar() {
     check(&lab, GATEWAY, PLAIN, ["mesh-routed", "from-gateway", "", "none"]);
 }
 
+/// Generates a connection to the gateway. A client in the network namespace 2 is outside the cluster.
+fn open(lab: &mut Lab, client: Process, first: &Payload) -> Connection {
+    let mut conn = lab.wire.connect(client, endpoint(TO_GATEWAY));
+    lab.accept_at(&mut conn, GATEWAY);
+    lab.wire.send(&mut conn, Sender::Client, first);
+    conn
+}
+
+fn outsider(number: u32) -> Process {
+    Process { ip: Ipv4Addr::from(0xC612_0000 + number).into(), netns: 2, uid: 0, tid: 1 }
+}
+
+/// Generates an error answer, as the probes report it at both ends.
+fn answer(lab: &mut Lab, conn: &mut Connection, head: HttpResponse, is_first: bool) {
+    lab.wire.send(conn, Sender::Server, &Payload::HttpResponse(head));
+    let at = lab.wire.events.last().unwrap().at;
+    let error = Some(AnswerError::Response { head, grpc_status: None });
+    for (socket, direction) in [(conn.server.unwrap(), Direction::Sent), (conn.client, Direction::Received)] {
+        let change = SocketChange::Answered(Answer { direction, error, waited: None, open_requests: 1, is_first });
+        lab.wire.events.push(SocketEvent { at, socket, change });
+    }
+}
+
+const fn own_answer(status: u16, body: Option<ResponseBody>) -> HttpResponse {
+    HttpResponse { status, upstream_service_time: Some(false), envoy: true, empty_body: Some(body.is_none()), body }
+}
+
+/// Returns the reason, or else the candidates.
+fn names(record: &FlowRecord) -> String {
+    let candidates = record.verdict.candidates.iter().map(|candidate| candidate.reason);
+    record.verdict.reason.into_iter().chain(candidates).map(Reason::code).collect::<Vec<_>>().join("|")
+}
+
+/// The facts have no Gateway here, as on a node without a gateway's pod. The tapes have the cases with routes.
 #[test]
-fn classifies_calls_to_a_gateway() {
-    for (head, expected) in [
-        (payloads::response(200, Some(true), Some(ResponseBody::Other)), "to-gateway"),
-        (payloads::response(404, Some(false), None), "to-gateway"),
-        (payloads::response(503, Some(false), Some(ResponseBody::UpstreamConnectionFailure)), "to-gateway"),
-        (payloads::response(403, Some(false), Some(ResponseBody::AccessDenied)), "authorization-denied"),
+fn judges_the_answers_of_a_gateway_without_its_routes() {
+    let forwarded = |head| HttpResponse { upstream_service_time: Some(true), ..head };
+    for (head, expected, flag) in [
+        (forwarded(own_answer(404, None)), "to-gateway", None),
+        (forwarded(own_answer(500, Some(ResponseBody::Other))), "to-gateway", None),
+        (own_answer(404, None), "gateway-unknown-host|no-route", Some("NR")),
+        (own_answer(503, None), "no-healthy-upstream", Some("NC")),
+        (own_answer(503, Some(ResponseBody::NoHealthyUpstream)), "no-healthy-upstream", Some("UH")),
+        (own_answer(504, Some(ResponseBody::RequestTimeout)), "route-timeout", Some("UT")),
+        (own_answer(403, Some(ResponseBody::AccessDenied)), "authorization-denied", None),
     ] {
         let mut lab = gateway_lab(MtlsMode::Strict);
-        let mut conn = lab.connect(PLAIN, TO_GATEWAY);
-        lab.accept_at(&mut conn, GATEWAY);
-        lab.wire.send(&mut conn, Sender::Client, &payloads::http("shop.example"));
-        lab.wire.send(&mut conn, Sender::Server, &head);
+        let client = lab.app_process(PLAIN);
+        let mut conn = open(&mut lab, client, &payloads::http("Shop.Example:8443"));
+        answer(&mut lab, &mut conn, head, true);
         lab.wire.close(&conn, Sender::Client);
         for seen in [lab.records_of(&[PLAIN]), lab.records_of(&[GATEWAY])] {
             let flow = flows(&seen)[0];
-            assert_eq!(flow.verdict.reason.map(Reason::code), Some(expected), "{head:?}: {flow:#?}");
+            let (failure, visit) = (flow.failure.as_deref(), flow.gateway.as_deref().unwrap());
+            assert_eq!((&*names(flow), failure.and_then(|own| own.response_flag)), (expected, flag), "{flow:#?}");
+            assert_eq!((visit.host.as_deref(), visit.status), (Some("shop.example"), Some(head.status)));
+            assert_eq!(flow.ended_at == Some(Component::Gateway), expected != "to-gateway", "{flow:#?}");
         }
     }
+}
+
+#[test]
+fn a_handshake_without_a_server_hello_is_no_success() {
+    for (closer, expected) in
+        [(Sender::Server, "gateway-handshake-failed|no-healthy-upstream"), (Sender::Client, "to-gateway")]
+    {
+        let mut lab = gateway_lab(MtlsMode::Strict);
+        let conn = open(&mut lab, outsider(1), &payloads::tls("shop.example"));
+        lab.wire.close(&conn, closer);
+        let records = lab.records_of(&[GATEWAY]);
+        assert_eq!(names(flows(&records)[0]), expected, "{records:#?}");
+    }
+}
+
+#[test]
+fn a_flood_of_hosts_and_clients_gets_few_simulations_and_records() {
+    const CLIENTS: u32 = 3000;
+    let mut lab = gateway_lab(MtlsMode::Strict);
+    let mut connections = Vec::new();
+    for number in 0..CLIENTS {
+        let host = if number % 100 == 0 { "shop.example".to_owned() } else { format!("{number}.example") };
+        let mut conn = open(&mut lab, outsider(number), &payloads::http(&host));
+        lab.wire.send(&mut conn, Sender::Server, &payloads::app_response(200));
+        connections.push(conn);
+    }
+    lab.wire.advance(Duration::from_secs(3));
+    for conn in &mut connections {
+        answer(&mut lab, conn, own_answer(404, None), false);
+        lab.wire.close(conn, Sender::Client);
+    }
+    let records = lab.records_of(&[GATEWAY]);
+    let visits = || flows(&records).into_iter().map(|flow| flow.gateway.as_deref().unwrap());
+    assert!(visits().filter(|visit| visit.other_hosts).count() > 500, "each host was simulated");
+    assert!(visits().all(|visit| visit.host.as_deref() != Some("shop.example") || !visit.other_hosts));
+    let failures: Vec<_> =
+        records.iter().filter_map(|record| if let Record::Failure(own) = record { Some(own) } else { None }).collect();
+    assert!(failures.len() <= 128, "{} records", failures.len());
+    assert_eq!(failures.iter().map(|own| own.failure.as_ref().unwrap().count).sum::<u64>(), u64::from(CLIENTS));
+    let largest = failures.iter().max_by_key(|own| own.failure.as_ref().unwrap().count).unwrap();
+    assert!(largest.client.ip.is_unspecified() && largest.gateway.as_ref().unwrap().host.is_none(), "{largest:#?}");
 }
 
 /// For a call to a NodePort, the node replaces the client's address with the address of the node's network bridge. No

@@ -14,3 +14,5 @@ pub mod cluster;
 pub(crate) mod inbound;
 pub(crate) mod listener;
 pub(crate) mod routes;
+
+pub use routes::normalize_host;

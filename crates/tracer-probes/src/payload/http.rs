@@ -18,7 +18,7 @@ const MAX_HEADERS: usize = 100;
 /// still count as a request if they begin with one of these methods.
 const METHODS: [&str; 9] = ["GET", "POST", "PUT", "DELETE", "HEAD", "OPTIONS", "PATCH", "CONNECT", "TRACE"];
 
-/// The number by which httparse represents HTTP/1.1. `parse_request` does not count an HTTP/1.0 request as HTTP.
+/// The number by which httparse represents HTTP/1.1. An HTTP/1.0 request is a payload of its own kind.
 ///
 /// By default, Istio's HTTP filter chains do not match HTTP/1.0. On a port with protocol detection, an HTTP/1.0 request
 /// takes the TCP filter chain. On an HTTP port, Envoy's codec rejects the request. istiod's setting `PILOT_HTTP10`
@@ -42,11 +42,13 @@ fn parse_request(bytes: &[u8]) -> Option<Payload> {
     let is_known_method = head.method.is_some_and(|method| METHODS.contains(&method));
     let has_long_target =
         head.path.is_none() && is_known_method && bytes.iter().all(|byte| !matches!(byte, b'\r' | b'\n'));
-    if head.version != Some(HTTP_1_1) && !has_long_target {
+    if head.version.is_none() && !has_long_target {
         return None;
     }
     let absolute = head.path.and_then(authority_of_target);
-    Some(Payload::Http1 { host: absolute.map(tracer_text::host).or_else(|| host_header(head.headers, is_complete)) })
+    let host = absolute.map(tracer_text::host).or_else(|| host_header(head.headers, is_complete));
+    let is_old = head.version.is_some_and(|version| version != HTTP_1_1);
+    Some(if is_old { Payload::Http10 { host } } else { Payload::Http1 { host } })
 }
 
 /// Returns the authority of a target such as `http://web.shop/a`. This authority takes precedence over the Host header

@@ -185,6 +185,9 @@ enum Payload {
     Http1 {
         host: Option<Name>,
     },
+    Http10 {
+        host: Option<Name>,
+    },
     Http2 {
         authority: Option<Name>,
     },
@@ -428,6 +431,7 @@ impl From<&socket::Payload> for Payload {
     fn from(payload: &socket::Payload) -> Self {
         match payload {
             socket::Payload::Http1 { host } => Self::Http1 { host: host.clone() },
+            socket::Payload::Http10 { host } => Self::Http10 { host: host.clone() },
             socket::Payload::Http2 { authority } => Self::Http2 { authority: authority.clone() },
             socket::Payload::ClientHello(socket::ClientHello { sni, alpn, complete }) => {
                 Self::ClientHello { sni: sni.clone(), alpn: alpn.to_vec(), complete: *complete }
@@ -449,6 +453,7 @@ impl From<Payload> for socket::Payload {
         let host = |name: Option<Name>| name.map(|name| tracer_text::host(&name));
         match payload {
             Payload::Http1 { host: name } => Self::Http1 { host: host(name) },
+            Payload::Http10 { host: name } => Self::Http10 { host: host(name) },
             Payload::Http2 { authority } => Self::Http2 { authority: host(authority) },
             Payload::ClientHello { sni, alpn, complete } => {
                 let sni = host(sni);

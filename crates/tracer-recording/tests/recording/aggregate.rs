@@ -1,8 +1,8 @@
 //! Tests how similar flows are combined into one record if a pod opens too many connections.
 
-use crate::sample::{ip, pod, rejected};
+use crate::sample::{ip, key, pod, rejected};
 use std::time::Duration;
-use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord};
+use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, GatewayVisit};
 use tracer_istio::net::Ktime;
 use tracer_istio::verdict::Class;
 use tracer_recording::aggregate::{DifferingFields, FlowAggregator, Repetition};
@@ -128,7 +128,7 @@ fn flows_over_the_group_limit_share_one_group() {
     let largest = aggregated.emitted.iter().filter_map(|(_, repeated)| *repeated).max_by_key(|repeated| repeated.count);
     let Some(Repetition { count, various, .. }) = largest else { panic!("nothing was aggregated") };
     assert!(
-        count > 9000 && various == DifferingFields { client: false, server: true, port: true },
+        count > 9000 && various == DifferingFields { client: false, server: true, port: true, host: false },
         "{count} {various:?}"
     );
 }
@@ -177,4 +177,44 @@ fn charges_a_flood_to_the_pod_with_a_proven_identity() {
     let forged_records =
         aggregated.emitted.len() - aggregated.of_client("flood").len() - aggregated.of_client("good").len();
     assert!(forged_records < 3000, "{forged_records}");
+}
+
+#[test]
+fn bounds_the_records_of_made_up_hosts_and_keeps_a_real_one_apart() {
+    const FLOWS: u64 = 20_000;
+    let Attribution::Pod(gateway) = pod("edge", "ingress-0", "ingress") else { unreachable!() };
+    let visit = |number: u64| {
+        let is_real = number % 1000 == 999;
+        GatewayVisit {
+            pod: gateway.clone(),
+            host: Some(if is_real { "shop.example".into() } else { format!("{number}.example").into() }),
+            other_hosts: false,
+            status: Some(404),
+            unreadable: false,
+            backends: is_real.then(|| key("shop", "web")).into_iter().collect(),
+            depends_on_request: false,
+            ended_by: None,
+            path: Vec::new(),
+        }
+    };
+    let mut aggregated = TestAggregator::default();
+    let call = |number| FlowRecord { gateway: Some(Box::new(visit(number))), ..flow(number / 4, "scanner", 80) };
+    aggregated.take((0..FLOWS).map(call));
+    aggregated.drain();
+    assert_eq!(aggregated.count_flows("scanner"), FLOWS);
+    let mut without_hosts = TestAggregator::default();
+    without_hosts.take((0..FLOWS).map(|number| flow(number / 4, "scanner", 80)));
+    without_hosts.drain();
+    let lines = aggregated.emitted.len();
+    assert!(lines <= without_hosts.emitted.len() + (FLOWS / 1000) as usize, "{lines} records");
+    let mut real = 0;
+    for (flow, repeated) in &aggregated.emitted {
+        let is_real = flow.gateway.as_ref().unwrap().host.as_deref() == Some("shop.example");
+        assert!(
+            repeated.is_none_or(|repeated| repeated.count == 1 || repeated.various.host != is_real),
+            "{repeated:?}"
+        );
+        real += u64::from(is_real) * repeated.map_or(1, |repeated| repeated.count);
+    }
+    assert_eq!(real, FLOWS / 1000);
 }

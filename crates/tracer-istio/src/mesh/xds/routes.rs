@@ -34,7 +34,7 @@ pub(crate) fn is_valid_authority(host: &str) -> bool {
 
 /// Returns a Host as Envoy compares it: in lower case, and without its port (`HeaderUtility::getPortStart`). For
 /// example, `Web:80` becomes `web`.
-pub(crate) fn normalize_host(host: &str) -> String {
+pub fn normalize_host(host: &str) -> String {
     let bracket = host.rfind(']');
     let colon = host.rfind(':').filter(|colon| bracket.is_none_or(|bracket| bracket < *colon));
     host[..colon.unwrap_or(host.len())].to_ascii_lowercase()
