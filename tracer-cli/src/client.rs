@@ -146,17 +146,20 @@ impl AnswerLines {
 impl DaemonClient {
     /// Returns the explanation of a flow, from the daemon that reported the flow.
     pub(crate) async fn explain_flow(&self, id: &str) -> Result<ExplainAnswer, CommandError> {
-        let request = Request::Explain(id.to_owned());
-        let line = match self {
-            Self::Local(socket) => request_line(socket, &request).await,
+        let line = self.ask_reporter(id, &Request::Explain(id.to_owned())).await?;
+        ExplainAnswer::from_line(&line).context("cannot read the daemon's answer").map_err(CommandError::unavailable)
+    }
+
+    /// Returns the answer of the daemon that reported the flow with this id.
+    async fn ask_reporter(&self, id: &str, request: &Request) -> Result<String, CommandError> {
+        match self {
+            Self::Local(socket) => request_line(socket, request).await,
             Self::AllNodes(nodes) => {
                 // List the daemons again, because one may have been replaced since the client connected.
                 let members = nodes.fleet.members().await.map_err(fleet_error)?;
-                nodes.request_line(member_of_flow(&members, id)?, &request).await
+                nodes.request_line(member_of_flow(&members, id)?, request).await
             }
-        };
-        let answer = ExplainAnswer::from_line(&line?).context("cannot read the daemon's answer");
-        answer.map_err(CommandError::unavailable)
+        }
     }
 
     /// Returns the records of a flow from the journal of the daemon that reported it. The result is empty if that
@@ -208,8 +211,12 @@ impl DaemonClient {
         if groups.is_empty() {
             return Vec::new();
         }
-        let (request, calls) = FixRequest::new(groups, self.look_up_calls(&select_flows(groups)).await);
-        let fixes = if calls.is_empty() { None } else { Some(self.fix_calls(calls).await) };
+        let ids = select_flows(groups);
+        let lookups = self.look_up_calls(&ids).await;
+        let is_at_gateway = |lookup: &CallLookup| matches!(lookup, CallLookup::Call(call) if call.through_gateways);
+        let at_gateway = lookups.iter().position(is_at_gateway).and_then(|position| ids.get(position).copied());
+        let (request, calls) = FixRequest::new(groups, lookups);
+        let fixes = if calls.is_empty() { None } else { Some(self.fix_calls(calls, at_gateway).await) };
         request.report(fixes.as_ref(), cluster)
     }
 
@@ -255,9 +262,15 @@ impl DaemonClient {
     }
 
     /// Returns Kubernetes and Istio objects that repair all these calls. Every daemon can read the facts of the whole
-    /// cluster, so the answer of one daemon is enough.
-    async fn fix_calls(&self, calls: Vec<FailedCall>) -> Result<Fixes, String> {
-        let line = self.ask_any(&Request::Fix(calls), usize::MAX).await.map_err(|error| error.to_string())?;
+    /// cluster, so the answer of one daemon is enough. But only the daemon of a gateway's node has gateways' routes:
+    /// `at_gateway` is the id of a flow that such a daemon has reported.
+    async fn fix_calls(&self, calls: Vec<FailedCall>, at_gateway: Option<&str>) -> Result<Fixes, String> {
+        let request = Request::Fix(calls);
+        let line = match at_gateway {
+            Some(id) => self.ask_reporter(id, &request).await,
+            None => self.ask_any(&request, usize::MAX).await,
+        };
+        let line = line.map_err(|error| error.to_string())?;
         Fixes::from_line(&line).map_err(|error| describe_invalid_answer(&error))
     }
 

@@ -18,6 +18,7 @@ mod store;
 pub(crate) mod tape_answers;
 mod tape_stream;
 mod time_spans;
+mod unreadable_gateways;
 
 pub use filter::{Filter, FilterCondition, Filters, PodName};
 pub use stdin_copy::StdinCopy;
@@ -30,6 +31,7 @@ pub(crate) use open_reports::OpenReports;
 pub(crate) use source_state::{SourceState, list_nodes};
 pub(crate) use tape_stream::open_tapes;
 pub(crate) use time_spans::{TimeQuestion, TimeRange};
+pub(crate) use unreadable_gateways::UnreadableGateways;
 
 use crate::client::{self, AllNodesClient, DaemonClient};
 use anyhow::anyhow;

@@ -145,6 +145,9 @@ pub struct FailedCall {
     /// Whether a node forwarded the connection. If so, `from` is the address of that node instead of the real client's.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     forwarded_by_node: bool,
+    /// Whether the call failed at a gateway or behind it. Only the daemon on that gateway's node has its routes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub through_gateways: bool,
     reason: Code,
     cause: Option<Code>,
     /// Whether the client kept its connection open after the failure.
@@ -458,7 +461,9 @@ impl FailedCall {
         let [Call { from, to, sends, uid, request: _, circumstances }] = &flow.simulation.calls[..] else {
             return None;
         };
-        let failed = flow.reason_to_repair()?;
+        // If the gateway's routes did not predict the failure, a second simulation would only seem to show a change.
+        let is_simulated = !circumstances.through_gateways || !flow.simulation.remaining.is_empty();
+        let failed = flow.reason_to_repair().filter(|_| is_simulated)?;
         let CallEvidence { listens, stays_open, client_ip } = Self::find_evidence(flow);
         Some(Self {
             from: match from {
@@ -471,6 +476,7 @@ impl FailedCall {
             uid: *uid,
             sends: sends.into(),
             forwarded_by_node: circumstances.forwarded_by_node,
+            through_gateways: circumstances.through_gateways,
             reason: failed.reason.code().into(),
             cause: failed.cause.map(|cause| cause.code().into()),
             stays_open,
@@ -498,13 +504,25 @@ impl FailedCall {
 
     /// Returns the call with its reason, cause and evidence, or `None` if this version does not know the reason.
     pub fn into_call(self) -> Option<(Call, Reason, Option<Cause>, CallEvidence)> {
-        let Self { from, to, uid, sends, forwarded_by_node, reason, cause, stays_open, listens, client_ip } = self;
+        let Self {
+            from,
+            to,
+            uid,
+            sends,
+            forwarded_by_node,
+            through_gateways,
+            reason,
+            cause,
+            stays_open,
+            listens,
+            client_ip,
+        } = self;
         let from = match from {
             ClientRef::Pod { namespace, name } => CallSource::Pod(ObjectKey { namespace, name }),
             ClientRef::Ip(ip) => CallSource::Ip(ip),
         };
         let to = Endpoint::new(to.ip(), to.port());
-        let circumstances = Circumstances { forwarded_by_node, ..Circumstances::default() };
+        let circumstances = Circumstances { forwarded_by_node, through_gateways, ..Circumstances::default() };
         let call = Call { from, to, sends: sends.into(), uid, request: None, circumstances };
         Some((
             call,

@@ -2,7 +2,7 @@
 //! protocol.
 
 use crate::line::json_line;
-use crate::{Candidate, Code, Fix, FixLimits, Gap, JsonLine, Limitation};
+use crate::{Candidate, Code, Fix, FixLimits, Gap, GatewayVisit, JsonLine, Limitation};
 use jiff::Timestamp;
 use serde::Serialize;
 use tracer_istio::net::Name;
@@ -72,6 +72,10 @@ pub struct Problem {
     pub state: ProblemState,
     /// The time from which all calls of the problem were seen to work again. Null if there is no such evidence.
     pub works_since: Option<Timestamp>,
+    /// The time from which other calls to the same host of a gateway were seen to work. They do not show that the failed
+    /// calls work, because they may differ in what no record has, such as the path.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub others_work_since: Option<Timestamp>,
     /// Whether the problem is `failing` only by a daemon's simulation: no call has failed lately, but the next one will.
     pub idle: bool,
     /// Whether new connections work, while requests on older connections still fail.
@@ -106,6 +110,12 @@ pub struct Problem {
     pub from: Vec<String>,
     /// The destination, such as `shop/web:80`, `svc/shop/web:80` or `10.1.2.3:80`.
     pub to: String,
+    /// The first few hosts that the clients asked a gateway for, in alphabetical order.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<Name>,
+    /// The field `gateway` of the record that `id` names.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gateway: Option<Box<GatewayVisit>>,
     pub count: u64,
     #[serde(with = "crate::record::time")]
     pub first: Timestamp,
@@ -149,6 +159,9 @@ pub struct Example {
     /// The pod at which the requests failed, as `namespace/name`, if `to` is a Service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod: Option<String>,
+    /// The host that the client asked a gateway for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<Name>,
     pub count: u64,
     /// The id of the newest flow, for `explain` and `observe`.
     pub id: String,

@@ -7,6 +7,7 @@ mod answer_text;
 mod call;
 mod flows;
 mod gaps;
+mod gateways;
 mod headline;
 mod journal_search;
 mod problems;
@@ -216,6 +217,7 @@ async fn find_answer(
         journal_search::search_peers(journals, &subject, range, &mut result.state)?;
     }
     let mut coverage = gaps::find_coverage(&result, &answer, source, question);
+    coverage.extend(result.flows.gateways.find_gaps(subject.can_be_host() && answer.nodes.is_empty()));
     coverage.extend(gaps::find_open_outcome(&answer, &options.guard));
     Ok(ConcludedAnswer::new(answer, coverage, ends_with_recording))
 }
@@ -273,5 +275,8 @@ fn needs_simulated_fix(problem: &Problem) -> bool {
 fn newest_first(problem: &Problem) -> Vec<String> {
     let mut examples: Vec<_> = problem.examples.iter().collect();
     examples.sort_by_key(|example| Reverse(example.last));
-    examples.into_iter().map(|example| example.id.clone()).collect()
+    let ids = examples.into_iter().map(|example| &example.id);
+    // The examples may be records of the clients' nodes, which lack the gateway's routes.
+    let at_gateway = problem.gateway.as_ref().map(|_| &problem.id).filter(|id| ids.clone().all(|other| other != *id));
+    at_gateway.into_iter().chain(ids).cloned().collect()
 }

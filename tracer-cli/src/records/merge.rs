@@ -151,11 +151,13 @@ pub(crate) struct ReportTraits<'r> {
     pub(crate) candidates: Vec<&'r str>,
     pub(crate) by_source: bool,
     pub(crate) has_failure: bool,
+    /// Whether the report has the path through a gateway, which only the gateway's node knows.
+    pub(crate) has_path: bool,
 }
 
 impl ReportTraits<'_> {
-    /// Returns whether this is the better of two reports of one connection. The best report has a reason that the other
-    /// one lists only as a candidate. A report of a failed request is better than one of success, and a report with a
+    /// Returns whether this is the better of two reports of one connection. The best report has the path through a
+    /// gateway, or a reason that the other one lists only as a candidate. A report of a failed request is better than one of success, and a report with a
     /// verdict is better than an `undetermined` one. In a tie, the source's report is better, because only the source
     /// knows the address that the client connected to.
     pub(crate) fn outranks(&self, other: &Self) -> bool {
@@ -164,7 +166,7 @@ impl ReportTraits<'_> {
             let is_candidate = own.reason.is_some_and(|reason| other.candidates.contains(&reason));
             let explains_other = is_rejected && other.reason.is_none() && is_candidate;
             let has_failed = is_rejected && (own.by_source || own.has_failure);
-            (explains_other, has_failed, own.class != "undetermined", own.by_source)
+            (own.has_path, explains_other, has_failed, own.class != "undetermined", own.by_source)
         };
         rank(self, other) > rank(other, self)
     }
@@ -178,6 +180,7 @@ impl<'r> From<&'r Record> for ReportTraits<'r> {
             candidates: record.candidates.iter().map(|candidate| &*candidate.reason).collect(),
             by_source: record.reporter == "source",
             has_failure: record.failure.is_some(),
+            has_path: record.gateway.as_ref().is_some_and(|gateway| !gateway.path.is_empty()),
         }
     }
 }

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::net::IpAddr;
-use tracer_api::{Record, VERSION};
+use tracer_api::{GatewayVisit, Record, VERSION};
 
 /// The length of the longest name in Kubernetes.
 const MAX_NAME: usize = 253;
@@ -37,6 +37,7 @@ pub(crate) struct FlowOutline<'l> {
     symptom: Option<IgnoredAny>,
     revises: Option<IgnoredAny>,
     repeated: Option<IgnoredAny>,
+    pub(crate) gateway: Option<Box<GatewayVisit>>,
 }
 
 /// The names under which the user can ask about a record.
@@ -48,6 +49,7 @@ pub(crate) struct RecordNames<'r> {
     pub(crate) failed_server: EndpointNames<'r>,
     /// The Host or the server name that the client sent.
     pub(crate) host: Option<&'r str>,
+    pub(crate) gateway: Option<&'r GatewayVisit>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
@@ -95,6 +97,9 @@ impl<'l> FlowOutline<'l> {
             && *scope != "failure"
             && [symptom, revises, repeated].iter().all(|field| field.is_none())
             && names.into_iter().flatten().all(is_clean)
+            && self.gateway.iter().all(|own| {
+                own.backends.iter().map(String::as_str).chain([&*own.namespace, &own.workload]).all(is_clean)
+            })
             && !line.contains(r#""assumed""#)
     }
 
@@ -107,9 +112,10 @@ impl<'l> FlowOutline<'l> {
         self.security == "mutual-tls" && line.contains(r#""kind":"upstream""#) && !line.contains(r#""kind":"inbound""#)
     }
 
-    pub(crate) fn names(&self) -> RecordNames<'l> {
+    pub(crate) fn names(&self) -> RecordNames<'_> {
         let host = self.first_bytes.and_then(|payload| payload.host.or(payload.sni));
-        RecordNames { client: self.client, server: self.server, failed_server: EndpointNames::default(), host }
+        let (failed_server, gateway) = (EndpointNames::default(), self.gateway.as_deref());
+        RecordNames { client: self.client, server: self.server, failed_server, host, gateway }
     }
 }
 
@@ -122,8 +128,24 @@ impl EndpointNames<'_> {
 }
 
 impl<'r> RecordNames<'r> {
-    pub(crate) fn ends(self) -> [EndpointNames<'r>; 3] {
-        [self.client, self.server, self.failed_server]
+    pub(crate) fn ends(self) -> [EndpointNames<'r>; 4] {
+        let (namespace, workload) = self.gateway.map(|own| (&*own.namespace, &*own.workload)).unzip();
+        [
+            self.client,
+            self.server,
+            self.failed_server,
+            EndpointNames { namespace, workload, ..EndpointNames::default() },
+        ]
+    }
+
+    /// Returns the host that the client asked a gateway for.
+    pub(crate) fn gateway_host(self) -> Option<&'r str> {
+        self.gateway?.host.as_deref()
+    }
+
+    /// Returns the namespace and the name of each Service and workload behind the called gateway.
+    pub(crate) fn backends(self) -> impl Iterator<Item = (&'r str, &'r str)> {
+        self.gateway.into_iter().flat_map(GatewayVisit::backend_names)
     }
 
     /// Returns the namespace and the name of the called Service.
@@ -133,10 +155,11 @@ impl<'r> RecordNames<'r> {
 }
 
 impl<'r> From<&'r Record> for RecordNames<'r> {
-    fn from(Record { client, server, failure, first_bytes, .. }: &'r Record) -> Self {
+    fn from(Record { client, server, failure, first_bytes, gateway, .. }: &'r Record) -> Self {
         let failed_server = failure.as_ref().and_then(|failure| failure.server.as_ref());
         Self {
             host: first_bytes.as_ref().and_then(|payload| payload.host.as_deref().or(payload.sni.as_deref())),
+            gateway: gateway.as_deref(),
             client: EndpointNames {
                 ip: Some(client.ip),
                 port: Some(client.port),

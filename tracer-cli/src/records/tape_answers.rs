@@ -32,7 +32,7 @@ pub(crate) fn explain_flow(paths: &[PathBuf], id: &str) -> Result<ExplainAnswer,
 }
 
 /// Returns one fix for each group of flow ids, like `DaemonClient::fix_flows`. It uses the facts at the end of the tape
-/// that has the most important call.
+/// that has the most important call. A call through a gateway comes first, because only its own tape has the routes.
 pub(crate) fn fix_flows(paths: &[PathBuf], groups: &[Vec<String>]) -> Result<Vec<FixReport>, CommandError> {
     let ids = select_flows(groups);
     if ids.is_empty() {
@@ -41,7 +41,7 @@ pub(crate) fn fix_flows(paths: &[PathBuf], groups: &[Vec<String>]) -> Result<Vec
     let positions: HashMap<&str, usize> = ids.iter().enumerate().map(|(position, id)| (*id, position)).rev().collect();
     // The call of each flow, and whether it is from a record of a rejection, which a daemon prefers too.
     let mut found: HashMap<usize, (bool, Option<FailedCall>)> = HashMap::new();
-    let (mut first_of_tape, mut chosen) = (None::<usize>, None::<(usize, Box<Index>, Ktime)>);
+    let (mut first_of_tape, mut chosen) = (None::<(bool, usize)>, None::<((bool, usize), Box<Index>, Ktime)>);
     for item in open_tapes(paths)? {
         match item {
             ReplayItem::Record(record) => {
@@ -50,7 +50,8 @@ pub(crate) fn fix_flows(paths: &[PathBuf], groups: &[Vec<String>]) -> Result<Vec
                 let is_rejected = flow.verdict.class == Class::Rejected;
                 if is_rejected || found.get(&position).is_none_or(|(was_rejected, _)| !was_rejected) {
                     let call = FailedCall::from_flow(flow);
-                    first_of_tape = first_of_tape.into_iter().chain(call.is_some().then_some(position)).min();
+                    let rank = call.as_ref().map(|call| (!call.through_gateways, position));
+                    first_of_tape = first_of_tape.into_iter().chain(rank).min();
                     found.insert(position, (is_rejected, call));
                 }
             }

@@ -128,6 +128,14 @@ fn write_wide_block(record: &Record, out: &mut String) -> fmt::Result {
     if let Some(failure) = &record.failure {
         writeln!(out, "  failed {}", describe_failure(failure, record.flow_count()))?;
     }
+    if let Some(gateway) = &record.gateway {
+        let host = gateway.host.as_ref().map(|host| format!(", host {host}")).unwrap_or_default();
+        let backends = if gateway.backends.is_empty() { "" } else { ", to " };
+        writeln!(out, "  via    gateway {}{host}{backends}{}", gateway.full_name(), gateway.backends.join(", "))?;
+        for step in &gateway.path {
+            writeln!(out, "  path   {}: {} ({})", step.at, step.says, step.because)?;
+        }
+    }
     for Leg { kind, client, server, outcome, reset_by } in &record.legs {
         let reset = reset_by.as_ref().map(|by| format!(" by the {by}")).unwrap_or_default();
         writeln!(out, "  leg    {kind:<8} {client} -> {server}  {outcome}{reset}")?;

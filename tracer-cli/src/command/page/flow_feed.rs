@@ -3,6 +3,7 @@
 use crate::client::{DaemonClient, parse_status};
 use crate::records::{
     OpenReports, RecordSource, RecordStream, SourceLine, SourceState, StreamEnd, StreamItem, TimeQuestion,
+    UnreadableGateways,
 };
 use futures_util::FutureExt;
 use hyper::body::{Body, Bytes, Frame};
@@ -45,6 +46,7 @@ struct FlowFeed {
     awaits: [bool; 2],
     has_records: bool,
     has_problems: bool,
+    unreadable: UnreadableGateways,
     open: OpenReports,
     /// The latest conclusion that was sent.
     sent: Option<PageConclusion>,
@@ -98,6 +100,7 @@ pub(super) async fn stream_records(
         awaits,
         has_records: false,
         has_problems: false,
+        unreadable: UnreadableGateways::default(),
         open: OpenReports::default(),
         sent: None,
     };
@@ -174,6 +177,7 @@ impl FlowFeed {
                 return;
             }
             self.has_records = true;
+            self.unreadable.add(record.gateway.as_deref());
             self.has_problems |= record.traffic == "app" && record.has_problem() && !self.open.try_add(record);
         }
         // Only this server may write a conclusion.
@@ -203,6 +207,7 @@ impl FlowFeed {
         let mut coverage = Coverage::new(state.find_lack(source).or(lack));
         state.cover(source, question, false, &mut coverage);
         coverage.extend(state.find_other_nodes(source, question.range));
+        coverage.extend(self.unreadable.find_gap());
         let concluded = PageConclusion {
             gaps: coverage.gaps(),
             conclusion: coverage.conclude(self.has_problems || !self.open.is_empty()).code(),

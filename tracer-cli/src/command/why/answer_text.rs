@@ -7,15 +7,15 @@ use super::repair::{JointRepair, needs_commands};
 use super::subject::ALL_PODS;
 use super::table::{describe_verdict, is_merely_silent, write_table};
 use crate::command::text::{
-    BOLD, DIM, class_style, count, describe_end, elide_endpoint, join_endpoints, paint, write_fix, write_warnings,
-    write_wrapped,
+    BOLD, DIM, class_style, count, describe_end, elide_end, elide_endpoint, join_endpoints, paint, write_fix,
+    write_warnings, write_wrapped,
 };
 use crate::names::list_choices;
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::{self, Write};
 use std::num::NonZeroUsize;
-use tracer_api::{ClusterFlags, Example, Fix, FixLimits, Problem, ProblemState, WhyAnswer};
+use tracer_api::{ClusterFlags, Example, Fix, FixLimits, GatewayVisit, Problem, ProblemState, WhyAnswer};
 use tracer_istio::gap::GapKind;
 use tracer_istio::verdict::Cause;
 
@@ -194,6 +194,9 @@ impl<'w> AnswerWriter<'w> {
         if left > 0 {
             writeln!(out, "          {DIM}and others{DIM:#}")?;
         }
+        if let Some(gateway) = &problem.gateway {
+            write_path(gateway, columns, out)?;
+        }
         write_wrapped(&problem.explanation, "   ", columns, None, out)?;
         if let Some(text) = self.describe_state(problem) {
             write_wrapped(&text, "   ", columns, None, out)?;
@@ -216,6 +219,11 @@ impl<'w> AnswerWriter<'w> {
             }
             _ if problem.idle => "No call has failed lately, but the same call would fail again.".to_owned(),
             _ if !is_merely_silent(problem) => return None,
+            _ if problem.others_work_since.is_some() => {
+                "No call has failed since. The gateway has accepted other calls, but no record shows whether they were \
+                 the same requests."
+                    .to_owned()
+            }
             _ => "No call has failed since, but none was seen to work. The client may have given up, or be waiting."
                 .to_owned(),
         })
@@ -341,12 +349,25 @@ fn list_problems(indexes: &BTreeSet<usize>) -> String {
 }
 
 fn write_example(example: &Example, columns: usize, out: &mut String) -> fmt::Result {
-    let Example { from, to, pod, count, id, last: _ } = example;
+    let Example { from, to, pod, host, count, id, last: _ } = example;
     let to = pod.as_ref().map_or_else(|| to.clone(), |pod| format!("{to} at {pod}"));
+    let to = host.as_ref().map_or_else(|| to.clone(), |host| format!("{host} at {to}"));
     let prefix = format!("   {count:>5}  ");
     let line = format!("{prefix}{}", join_endpoints(from, &to, columns.saturating_sub(prefix.len())));
     let has_room = line.chars().count() + 2 + id.chars().count() <= columns;
     if has_room { writeln!(out, "{line}  {DIM}{id}{DIM:#}") } else { writeln!(out, "{line}") }
+}
+
+/// Draws the steps from a gateway to the end of the calls, and names the field that ends them.
+fn write_path(gateway: &GatewayVisit, columns: usize, out: &mut String) -> fmt::Result {
+    let width = gateway.path.iter().map(|step| step.at.chars().count()).max().unwrap_or_default().min(MIN_WIDTH / 2);
+    for (position, step) in gateway.path.iter().enumerate() {
+        let mark = if position + 1 == gateway.path.len() { 'x' } else { '|' };
+        let margin = format!("   {mark} {:width$}  ", elide_end(&step.at, width));
+        write_wrapped(&format!("{} ({})", step.says, step.because), &margin, columns, None, out)?;
+    }
+    let Some(ended_by) = &gateway.ended_by else { return Ok(()) };
+    write_wrapped(&format!("Ended by: {ended_by}"), "   ", columns, Some(BOLD), out)
 }
 
 fn is_same_day(one: Timestamp, other: Timestamp) -> bool {

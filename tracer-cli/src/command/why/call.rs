@@ -2,7 +2,7 @@
 
 use crate::records::outline::{EndpointNames, FlowOutline, RecordNames};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use tracer_api::Record;
+use tracer_api::{GatewayVisit, Record};
 
 /// A call, as hashes of its names. The names themselves would take more memory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -17,23 +17,28 @@ pub(super) struct ObservedCall {
     pub(super) by_source: bool,
     /// The kind of the first bytes, with the Host or the server name. `None` if they were not seen.
     pub(super) payload: Option<u32>,
+    /// The host that the client asked a gateway for.
+    pub(super) host: Option<u32>,
 }
 
 impl ObservedCall {
     fn new(names: &RecordNames<'_>, reporter: &str, send: Option<&str>) -> Self {
-        let RecordNames { client, server, failed_server: _, host } = *names;
+        let RecordNames { client, server, failed_server: _, host, gateway } = *names;
         let workload = |end: EndpointNames<'_>| end.pod.and(end.workload).map(|name| hash((end.namespace, name)));
-        let from = workload(client).unwrap_or_else(|| hash(client.ip));
+        // A gateway's clients outside the cluster come and go, and count as one.
+        let client_ip = client.ip.filter(|_| gateway.is_none() || client.pod.is_some());
+        let from = workload(client).unwrap_or_else(|| hash(client_ip));
         let to = workload(server).or(server.service.map(hash)).unwrap_or_else(|| hash(server.ip));
         // All pod IPs of a workload have the same route.
         let is_address = |host: &str| host.starts_with('[') || host.bytes().all(|byte| b"0123456789.:".contains(&byte));
         let host = host.filter(|host| !is_address(host));
         Self {
             route: hash((from, to, server.port)),
-            client: hash(client.ip) as u32,
+            client: hash(client_ip) as u32,
             server: server.pod.map_or_else(|| hash(server.ip), hash) as u32,
             by_source: reporter == "source",
             payload: send.filter(|send| !matches!(*send, "none" | "unknown")).map(|send| hash((send, host)) as u32),
+            host: names.gateway_host().map(|host| hash(host) as u32),
         }
     }
 }
@@ -51,9 +56,10 @@ impl From<&FlowOutline<'_>> for ObservedCall {
 }
 
 /// Returns whether the record of a flow without a problem shows that its call worked. A sidecar accepts every
-/// connection of its application, so a predicted verdict shows that only together with an answer.
-pub(super) fn shows_success(basis: &str, bytes_received: u64) -> bool {
-    basis == "observed" || bytes_received > 0
+/// connection of its application, so a predicted verdict shows that only together with an answer. A gateway
+/// accepts every connection too, so its answer must be no error, or the start of a TLS handshake.
+pub(super) fn shows_success(basis: &str, bytes_received: u64, gateway: Option<&GatewayVisit>) -> bool {
+    (basis == "observed" || bytes_received > 0) && gateway.is_none_or(|gateway| gateway.status < Some(400))
 }
 
 pub(super) fn hash(value: impl Hash) -> u64 {

@@ -5,16 +5,17 @@
 //! have the id of their flow, but each of them counts on its own.
 
 use super::call::{ObservedCall, hash, shows_success};
+use super::gateways::SeenGateways;
 use super::problems::{FlowCount, group_problems};
 use super::reconcile::reconcile;
-use super::series::{Report, ReportKind, SeriesTable};
+use super::series::{Report, ReportKind, Series, SeriesTable};
 use super::state::Successes;
 use super::subject::{NameMatches, Subject};
 use crate::records::outline::{FlowOutline, RecordNames};
 use crate::records::{ReportTraits, SourceLine, SourceState, TimeRange, shared_handshake};
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap, HashSet};
-use tracer_api::{Line, PodPlaces, Problem, Record};
+use tracer_api::{Code, Line, PodPlaces, Problem, Record};
 use tracer_istio::net::Name;
 use tracer_istio::verdict::Reason;
 
@@ -52,6 +53,7 @@ pub(super) struct SubjectFlows {
     matches: NameMatches,
     nodes: BTreeSet<Name>,
     backing_workloads: BTreeSet<(String, String)>,
+    pub(super) gateways: SeenGateways,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -96,7 +98,8 @@ impl SearchResult {
             .peers
             .add_outline(outline, line, time, range, |server| server.is_none_or(|own| subject.includes(own)));
         self.flow_losses += u64::from(outline.events_lost > 0);
-        let success = shows_success(outline.basis, outline.bytes_received).then(|| outline.into());
+        let success =
+            shows_success(outline.basis, outline.bytes_received, outline.gateway.as_deref()).then(|| outline.into());
         let handshake = outline.handshake.filter(|_| outline.outcome != "still-connecting");
         let handshake = handshake.map(|handshake| (hash(handshake), by_source));
         let report = LatestReport { time, is_application, problem: None, success, repeated: None, handshake };
@@ -123,6 +126,8 @@ impl SearchResult {
             let assumed = record.evidence.iter().filter(|line| line.kind == "assumed");
             let room = MAX_ASSUMPTIONS.saturating_sub(self.assumptions.len());
             self.assumptions.extend(assumed.take(room).map(|line| line.says.clone()));
+        } else if let Some(gateway) = names.gateway.filter(|own| own.other_hosts && record.has_problem()) {
+            self.flows.gateways.add_unnamed_failure(gateway);
         } else if subject.needs_pod_names() && record.traffic == "app" && may_be_rejected(record) {
             // A server's address may just be unused, unless a sidecar accepted the call.
             self.unnamed_problems +=
@@ -163,9 +168,11 @@ impl SubjectFlows {
         let kind = if repeated.is_some() { ReportKind::RepeatedFlows } else { ReportKind::Flow };
         let problem = is_problem.then(|| self.table.add(record, kind));
         let is_application = record.traffic == "app";
-        let has_worked = !is_problem && !is_unused && shows_success(&record.basis, record.bytes_received);
+        let has_worked =
+            !is_problem && !is_unused && shows_success(&record.basis, record.bytes_received, record.gateway.as_deref());
         // If the flows of a record differ, its time may be that of another call than the one it describes.
-        let is_one_call = record.repeated.as_ref().is_none_or(|repeated| repeated.various.is_empty());
+        let is_anonymous = |field: &Code| field == "client" && record.gateway.is_some() && record.client.pod.is_none();
+        let is_one_call = record.repeated.as_ref().is_none_or(|repeated| repeated.various.iter().all(is_anonymous));
         let success = (has_worked && is_one_call).then(|| record.into());
         let handshake = shared_handshake(record).map(|handshake| (hash(handshake), record.reporter == "source"));
         self.flows
@@ -182,10 +189,17 @@ impl SubjectFlows {
             let Some(report) = self.flows[&id].problem else {
                 return ReportTraits { by_source, ..ReportTraits::default() };
             };
-            let key = &self.table.series[report.series].key;
+            let series @ Series { key, .. } = &self.table.series[report.series];
             let candidates = key.problem.candidates.iter().map(|(_, reason, _)| &**reason).collect();
             let (class, reason) = (&key.problem.class, key.problem.reason.as_deref());
-            ReportTraits { class, reason, candidates, by_source, has_failure: key.has_failure }
+            ReportTraits {
+                class,
+                reason,
+                candidates,
+                by_source,
+                has_failure: key.has_failure,
+                has_path: series.has_path(),
+            }
         };
         let destinations: HashMap<u64, u64> = of_side(false).collect();
         let pairs = of_side(true).filter_map(|(handshake, id)| Some((id, *destinations.get(&handshake)?)));
@@ -209,6 +223,7 @@ impl SubjectFlows {
         }
         self.matches.extend(subject.matches_in(names).map(|(index, namespace)| (index, namespace.to_owned())));
         self.backing_workloads.extend(subject.backing_workload(names));
+        self.gateways.add(subject, names);
         if !self.nodes.contains(node) {
             self.nodes.insert(node.into());
         }

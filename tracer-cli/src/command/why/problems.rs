@@ -63,9 +63,9 @@ pub(super) fn group_problems(
 fn to_problem(series: &[Series], reports: &[&Report], is_in_series: impl Fn(&str, usize) -> bool) -> Option<Problem> {
     let explaining = reports.iter().map(|report| &series[report.explained_by]);
     let Series { key, newest, .. } = explaining.max_by_key(|series| (series.key.has_failure, series.newest.time))?;
-    let ProblemKey { class, reason, cause, candidates, ended_at, symptom, connecting, traffic, to } =
+    let ProblemKey { class, reason, cause, candidates, ended_at, symptom, connecting, traffic, to, gateway_route: _ } =
         key.problem.clone();
-    let RecordTexts { time: _, id, explanation, remedy, failure } = newest;
+    let RecordTexts { time: _, id, explanation, remedy, failure, gateway } = newest;
     let failure = failure.as_deref();
     let has_requests = reports.iter().any(|report| report.kind == ReportKind::FailedRequests);
     let response = |report: &&Report| {
@@ -73,9 +73,11 @@ fn to_problem(series: &[Series], reports: &[&Report], is_in_series: impl Fn(&str
     };
     let responses: BTreeSet<&String> = reports.iter().filter_map(response).collect();
     let clients: BTreeSet<&String> = reports.iter().map(|report| &series[report.series].client).collect();
+    let hosts: BTreeSet<_> = reports.iter().filter_map(|report| series[report.series].key.host.as_ref()).collect();
     Some(Problem {
         state: ProblemState::Failing,
         works_since: None,
+        others_work_since: None,
         idle: false,
         only_open_connections: false,
         class,
@@ -94,6 +96,8 @@ fn to_problem(series: &[Series], reports: &[&Report], is_in_series: impl Fn(&str
         traffic,
         from: clients.into_iter().take(MAX_EXAMPLES).cloned().collect(),
         to,
+        hosts: hosts.into_iter().take(MAX_EXAMPLES).cloned().collect(),
+        gateway: gateway.clone(),
         count: count(series, reports),
         first: reports.iter().map(|report| report.since).min()?,
         last: reports.iter().map(|report| report.time).max()?,
@@ -119,11 +123,11 @@ fn count(series: &[Series], reports: &[&Report]) -> u64 {
 fn find_examples(series: &[Series], reports: &[&Report], is_in_series: impl Fn(&str, usize) -> bool) -> Vec<Example> {
     let mut pairs: BTreeMap<_, Vec<&Report>> = BTreeMap::new();
     for report in reports {
-        let SeriesKey { from, to, failed_pod, .. } = &series[report.series].key;
-        pairs.entry((from, to, failed_pod)).or_default().push(report);
+        let SeriesKey { from, to, failed_pod, host, .. } = &series[report.series].key;
+        pairs.entry((from, to, failed_pod, host)).or_default().push(report);
     }
     let mut examples = Vec::new();
-    for ((from, to, pod), reports) in pairs {
+    for ((from, to, pod, host), reports) in pairs {
         let Some(newest) = reports.iter().max_by_key(|report| report.time) else { continue };
         let flows = &series[newest.series].examples;
         let is_example = |(time, id): &&(Timestamp, String)| match newest.kind {
@@ -131,8 +135,8 @@ fn find_examples(series: &[Series], reports: &[&Report], is_in_series: impl Fn(&
             _ => is_in_series(id, newest.series),
         };
         let id = flows.iter().find(is_example).or(flows.first()).map(|(_, id)| id.clone()).unwrap_or_default();
-        let (from, to, pod) = (from.clone(), to.clone(), pod.clone());
-        examples.push(Example { from, to, pod, count: count(series, &reports), id, last: newest.time });
+        let (from, to, pod, host) = (from.clone(), to.clone(), pod.clone(), host.clone());
+        examples.push(Example { from, to, pod, host, count: count(series, &reports), id, last: newest.time });
     }
     examples.sort_by_key(|example| Reverse((example.count, example.last)));
     examples.truncate(MAX_EXAMPLES);

@@ -98,6 +98,7 @@ fn is_same_call(source: &Series, destination: &Series) -> bool {
         && (client.is_unspecified() || client == source.client_ip)
         && source.key.problem.traffic == destination.key.problem.traffic
         && source.server_pod.as_ref().zip(destination.server_pod.as_ref()).is_none_or(|(one, other)| one == other)
+        && source.key.host.as_ref().zip(destination.key.host.as_ref()).is_none_or(|(one, other)| one == other)
         && source.pod_port.zip(destination.pod_port).is_none_or(|(one, other)| one == other)
 }
 
@@ -139,7 +140,8 @@ fn has_candidate(problem: &ProblemKey, wanted: &str) -> bool {
     problem.candidates.iter().any(|(_, reason, _)| reason == wanted)
 }
 
-/// Ranks two series with the same reason: a cause counts most, then a patch.
-fn rank_details(series: &Series) -> (bool, bool) {
-    (series.key.problem.cause.is_some(), series.newest.failure.as_ref().is_some_and(|failure| failure.fix.is_some()))
+/// Ranks two series with the same reason: the path through a gateway counts most, then a cause, then a patch.
+fn rank_details(series: &Series) -> (bool, bool, bool) {
+    let has_patch = series.newest.failure.as_ref().is_some_and(|failure| failure.fix.is_some());
+    (series.has_path(), series.key.problem.cause.is_some(), has_patch)
 }

@@ -50,10 +50,11 @@ pub(super) async fn read_subject(
     if subject.choose_reading(result.flows.matches()) {
         result = read_records(source, subject, range).await?;
     }
-    if subject.add_backing_workloads(result.flows.backing_workloads()) {
+    let has_new_legs = subject.add_backend_legs(&result.flows.gateways.legs);
+    if subject.add_backing_workloads(result.flows.backing_workloads()) || has_new_legs {
         // The subject is a Service, and the first search has found workloads behind it. That search missed calls that
         // went directly to a pod IP, because the record of such a call does not name the Service. Search again, now
-        // also for these workloads.
+        // also for these workloads. A gateway's calls to its backends do not name the host either.
         result = read_records(source, subject, range).await?;
     }
     result.flows.merge_reports();

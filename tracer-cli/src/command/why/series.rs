@@ -9,7 +9,7 @@ use crate::records::RecordEndpoint;
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
-use tracer_api::{Candidate, Code, Failure, Record, Server};
+use tracer_api::{Candidate, Code, Failure, GatewayVisit, Record, Server};
 use tracer_istio::net::Name;
 
 /// The number of recent flows that a series keeps as possible examples.
@@ -46,6 +46,8 @@ pub(super) struct SeriesKey {
     pub(super) to: String,
     /// The pod behind the called Service, as `namespace/name`.
     pub(super) failed_pod: Option<String>,
+    /// The host that the client asked a gateway for.
+    pub(super) host: Option<Name>,
     pub(super) node: Name,
     pub(super) by_source: bool,
     /// Whether the records have the field `failure`.
@@ -68,6 +70,9 @@ pub(super) struct ProblemKey {
     pub(super) connecting: bool,
     pub(super) traffic: Code,
     pub(super) to: String,
+    /// For a gateway, the field that ends the calls, and their backends. The host is left out, because a client can
+    /// make up any number of hosts.
+    pub(super) gateway_route: Option<(Option<String>, Vec<String>)>,
 }
 
 /// The parts of a record that describe its particular case.
@@ -78,6 +83,7 @@ pub(super) struct RecordTexts {
     pub(super) explanation: String,
     pub(super) remedy: String,
     pub(super) failure: Option<Box<Failure>>,
+    pub(super) gateway: Option<Box<GatewayVisit>>,
 }
 
 /// The flows or requests of one record.
@@ -133,17 +139,23 @@ impl Series {
         let workloads =
             [namespace.as_ref().zip(workload.as_ref()), failed.map(|server| (&server.namespace, &server.workload))];
         let workloads = workloads.into_iter().flatten().map(|(namespace, name)| format!("{namespace}/{name}"));
+        let gateway = record.gateway.as_ref().filter(|_| record.client.mesh != "gateway").map(|own| own.full_name());
         let client = record.client.namespace.as_ref().zip(record.client.workload.as_ref());
         Self {
             client: client.map_or_else(|| key.from.clone(), |(namespace, name)| format!("{namespace}/{name}")),
             key,
             client_ip: record.client.ip,
-            server_names: workloads.chain(service.clone()).chain([ip.to_string()]).collect(),
+            server_names: workloads.chain(service.clone()).chain(gateway).chain([ip.to_string()]).collect(),
             server_pod: pod.as_ref().or(failed.map(|server| &server.pod)).cloned(),
             pod_port: pod.is_some().then_some(*port),
             newest: RecordTexts::new(record),
             examples: Vec::new(),
         }
+    }
+
+    /// Returns whether the series has the path through a gateway, which only the gateway's node knows.
+    pub(super) fn has_path(&self) -> bool {
+        self.newest.gateway.as_ref().is_some_and(|gateway| !gateway.path.is_empty())
     }
 }
 
@@ -157,6 +169,7 @@ impl SeriesKey {
             from,
             to,
             failed_pod: failed.map(|server| format!("{}/{}", server.namespace, server.pod)),
+            host: record.gateway.as_ref().and_then(|gateway| gateway.host.clone()),
             node: record.node.clone(),
             by_source: record.reporter == "source",
             has_failure: failure.is_some() || record.is_failure(),
@@ -180,6 +193,7 @@ impl ProblemKey {
             connecting: record.outcome == "still-connecting",
             traffic: record.traffic.clone(),
             to: describe_destination(&record.server),
+            gateway_route: record.gateway.as_ref().map(|own| (own.ended_by.clone(), own.backends.clone())),
         }
     }
 }
@@ -191,7 +205,8 @@ impl RecordTexts {
             Some(symptom) if !record.is_failure() => (symptom.explanation.to_string(), symptom.remedy.to_string()),
             _ => (record.explanation.clone(), record.remedy.clone()),
         };
-        Self { time: record.time, id: record.id.clone(), explanation, remedy, failure: record.failure.clone() }
+        let (failure, gateway) = (record.failure.clone(), record.gateway.clone());
+        Self { time: record.time, id: record.id.clone(), explanation, remedy, failure, gateway }
     }
 }
 

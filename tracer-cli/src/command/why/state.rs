@@ -53,6 +53,10 @@ impl Successes {
             let any_payload = ObservedCall { payload: None, ..call };
             for form in [call, any_payload, ObservedCall { by_source: false, ..any_payload }] {
                 successes.times.entry(form).or_default().push(time);
+                // A gateway can end a call before it has seen a host.
+                if form.host.is_some() {
+                    successes.times.entry(ObservedCall { host: None, ..form }).or_default().push(time);
+                }
             }
         }
         for (call, times) in &mut successes.times {
@@ -92,8 +96,13 @@ pub(super) fn judge_by_records(problem: &mut Problem, reports: &[&Report], succe
     let any_server = origin != Origin::Runtime || has_trait(problem, ReasonTrait::DepartedPod);
     let (mut recoveries, mut open, mut is_failing) = (Vec::new(), Vec::<&Report>::new(), false);
     let mut only_open_connections = origin == Origin::Configuration;
+    let depends_on_request = problem.gateway.as_ref().is_some_and(|gateway| gateway.depends_on_request);
+    let mut other_recoveries = Vec::new();
     for failed in group_by_call(reports, origin) {
-        if let Some(recovery) = failed.find_recovery(successes, any_server, now) {
+        let recovery = failed.find_recovery(successes, any_server, now);
+        if depends_on_request {
+            other_recoveries.push(recovery.map(|recovery| recovery.since));
+        } else if let Some(recovery) = recovery {
             // A Service has several endpoints, so a single success may be luck.
             let is_one_server = failed.call.by_source && !problem.to.starts_with("svc/");
             let is_clear_cut = recovery.is_clear_cut && (is_one_server || count(&failed.reports) >= MIN_SERIES as u64);
@@ -101,7 +110,7 @@ pub(super) fn judge_by_records(problem: &mut Problem, reports: &[&Report], succe
             continue;
         }
         is_failing |= !is_overdue(&failed.reports, MIN_SILENCE, now);
-        only_open_connections &= failed.has_only_open_connections(successes);
+        only_open_connections &= !depends_on_request && failed.has_only_open_connections(successes);
         open.extend(failed.reports);
     }
     if open.is_empty() {
@@ -110,6 +119,8 @@ pub(super) fn judge_by_records(problem: &mut Problem, reports: &[&Report], succe
         problem.works_since = recoveries.iter().map(|recovery| recovery.since).max();
         return;
     }
+    let other_recoveries: Option<Vec<_>> = other_recoveries.into_iter().collect();
+    problem.others_work_since = other_recoveries.into_iter().flatten().max();
     // Each pod of a CronJob fails only once, so the interval may show only in the reports of all clients.
     open.sort_by_key(|report| report.time);
     is_failing |= !is_overdue(&open, MIN_SILENCE, now);
@@ -124,6 +135,11 @@ pub(super) fn judge_by_records(problem: &mut Problem, reports: &[&Report], succe
 /// Corrects the state of a problem by a daemon's simulation of its calls, which is in `fix` and `limits`.
 pub(super) fn judge_by_simulation(problem: &mut Problem) {
     if has_changed_facts(problem) {
+        // No route of the gateway fails in this way any more, so the path of the calls that work does not matter.
+        let is_readable = problem.gateway.as_ref().is_some_and(|gateway| !gateway.unreadable);
+        if let Some(since) = problem.others_work_since.take_if(|_| is_readable) {
+            (problem.state, problem.works_since) = (ProblemState::Stopped, Some(since));
+        }
         if problem.works_since.is_some() && origin_of(problem) != Origin::Runtime {
             problem.state = ProblemState::Fixed;
         }

@@ -1,5 +1,6 @@
 //! The subject of a question: what the user asks about, and which records belong to it.
 
+use super::gateways::BackendLeg;
 use crate::names::{NameKind, NameReading, ObjectName, list_choices};
 use crate::records::PodName;
 use crate::records::outline::RecordNames;
@@ -7,7 +8,7 @@ use anyhow::anyhow;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::str::FromStr;
-use tracer_api::{NameQuery, PodPlaces, SearchTexts};
+use tracer_api::{NameQuery, OTHER_HOSTS_TEXT, PodPlaces, SearchTexts};
 use tracer_program::exit::CommandError;
 use tracer_text::shell_word;
 
@@ -22,6 +23,8 @@ pub struct Subject {
     readings: Vec<NameReading>,
     /// If the name is that of a Service: the workloads behind it, each as namespace and workload name.
     backing_workloads: BTreeSet<(String, String)>,
+    /// If the name is a host for which a gateway terminates TLS: the gateway's calls to the backends of that host.
+    backend_legs: BTreeSet<BackendLeg>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -70,15 +73,43 @@ impl Subject {
         let ends = names.ends();
         match &self.scope {
             SubjectScope::AllPods => true,
-            SubjectScope::Namespace(own) => ends.iter().any(|end| end.namespace == Some(own)),
+            SubjectScope::Namespace(own) => {
+                ends.iter().any(|end| end.namespace == Some(own)) || names.backends().any(|(of, _)| of == own)
+            }
             SubjectScope::Address(own) => ends.iter().any(|end| end.ip == Some(*own)),
-            SubjectScope::Name { host, .. } => {
-                let is_called = |own: &str| names.host.is_some_and(|host| strip_port(host).eq_ignore_ascii_case(own));
+            SubjectScope::Name { .. } => {
+                let workloads = ends.iter().filter_map(|end| end.namespace.zip(end.workload));
                 self.matches_in(names).next().is_some()
-                    || host.as_deref().is_some_and(is_called)
-                    || ends.iter().filter_map(|end| end.namespace.zip(end.workload)).any(|it| self.is_backed_by(it))
+                    || self.is_host_of(names)
+                    || workloads.chain(names.backends()).any(|it| self.is_backed_by(it))
+                    || self.is_backend_leg(names)
             }
         }
+    }
+
+    pub(super) fn can_be_host(&self) -> bool {
+        matches!(self.scope, SubjectScope::Name { host: Some(_), .. })
+    }
+
+    /// Returns whether the subject is the Host or the server name of the record.
+    pub(super) fn is_host_of(&self, names: &RecordNames<'_>) -> bool {
+        let SubjectScope::Name { host: Some(own), .. } = &self.scope else { return false };
+        [names.host, names.gateway_host()].into_iter().flatten().any(|host| strip_port(host).eq_ignore_ascii_case(own))
+    }
+
+    fn is_backend_leg(&self, names: &RecordNames<'_>) -> bool {
+        let servers = [names.server.namespace.zip(names.server.workload), names.service()];
+        self.backend_legs.iter().any(|BackendLeg { gateway, backend }| {
+            gateway.split_once('/') == names.client.namespace.zip(names.client.workload)
+                && servers.contains(&backend.split_once('/'))
+        })
+    }
+
+    /// Adds the legs behind the subject's host. Returns whether one of them is new.
+    pub(super) fn add_backend_legs(&mut self, legs: &BTreeSet<BackendLeg>) -> bool {
+        let has_new = !legs.is_subset(&self.backend_legs);
+        self.backend_legs.extend(legs.iter().cloned());
+        has_new
     }
 
     /// Returns each reading that names an endpoint of this record, with the namespace of that endpoint. For example, if
@@ -91,8 +122,8 @@ impl Subject {
                     || end.workload.is_some_and(|workload| is_group(reading, (namespace, workload)));
                 is_named.then_some(namespace)
             });
-            let service = names.service().filter(|service| is_group(reading, *service));
-            pods.chain(service.map(|(namespace, _)| namespace)).map(move |namespace| (index, namespace))
+            let services = names.service().into_iter().chain(names.backends()).filter(|it| is_group(reading, *it));
+            pods.chain(services.map(|(namespace, _)| namespace)).map(move |namespace| (index, namespace))
         })
     }
 
@@ -160,14 +191,18 @@ impl Subject {
     pub(super) fn search_texts(&self) -> SearchTexts {
         SearchTexts(vec![match &self.scope {
             SubjectScope::AllPods => vec![r#""reporter":"#.to_owned()],
-            SubjectScope::Namespace(namespace) => vec![format!("\"{namespace}\"")],
+            SubjectScope::Namespace(namespace) => vec![format!("\"{namespace}\""), format!("\"{namespace}/")],
             SubjectScope::Address(address) => vec![format!("\"{address}\"")],
             SubjectScope::Name { host, .. } => {
                 // In the JSON, each name is at the end of a string, such as `"pod":"web-0"` or `"service":"shop/web"`,
                 // so the closing quote is part of the substring.
                 let workloads = self.backing_workloads.iter().map(|(_, workload)| workload);
-                let names: BTreeSet<_> = workloads.chain(self.readings.iter().map(|reading| &reading.name)).collect();
-                names.into_iter().map(|name| format!("{name}\"")).chain(host.clone()).collect()
+                let names = workloads.chain(self.readings.iter().map(|reading| &reading.name)).map(String::as_str);
+                let backends = self.backend_legs.iter().filter_map(|leg| leg.backend.rsplit('/').next());
+                let names: BTreeSet<_> = names.chain(backends).collect();
+                let names = names.into_iter().map(|name| format!("{name}\""));
+                // A gateway's record that lacks some of its hosts may be about the subject too.
+                names.chain(host.clone()).chain([OTHER_HOSTS_TEXT.to_owned()]).collect()
             }
         }])
     }

@@ -173,11 +173,11 @@ export function fullRecord(flow) {
     parsed again when the user opens the flow. As objects, twenty thousand full records would keep the browser's garbage
     collector busy. */
 function summarize(record, line) {
-  const { id, time, class: name, reason, cause, causes, symptom, security, traffic, reporter, client, server } = record;
+  const { id, time, class: name, reason, cause, causes, symptom, security, traffic, reporter, client, server, gateway } = record;
   const [source, target, why] = [shortName(client), `${shortName(server)}:${server.port}`, describeReason(record)];
   const [isFailure, failedServer] = [record.scope === "failure", record.failure?.server];
   const response = record.failure ? describeResponse(record.failure) : "";
-  const [from, to] = [searchNames(client), searchNames(server) + (failedServer ? searchNames({ ip: "", ...failedServer }) : "")];
+  const [from, to] = [searchNames(client), searchNames(server) + (failedServer ? searchNames({ ip: "", ...failedServer }) : "") + searchGateway(gateway)];
   const destination = server.pod && server.workload ? `${server.namespace}/${server.workload}:${server.port}` : target;
   const caller = client.namespace && client.workload ? `${client.namespace}/${client.workload}` : source;
   const at = Date.parse(time);
@@ -199,11 +199,13 @@ function summarize(record, line) {
     // The fields by which `state.js` compares a failed call with later ones.
     at, caller,
     since: record.repeated ? Date.parse(record.repeated.since) : at,
-    route: `${caller} ${destination}`,
+    route: `${caller} ${destination} ${gateway?.host ?? ""}`,
+    // A success at a gateway says nothing about a request that may differ in its path.
+    dependsOnRequest: gateway?.depends_on_request === true,
     payload: describePayload(record.first_bytes),
     isConnecting: record.outcome === "still-connecting",
     hasWorked: name !== "rejected" && name !== "undetermined" && !symptom && !record.repeated?.various.length
-      && (record.basis === "observed" || record.bytes_received > 0),
+      && (record.basis === "observed" || record.bytes_received > 0) && !(gateway?.status >= 400),
     namespaces: [namespaceOf(client), namespaceOf(server)],
     text: `${from} ${to} ${target} ${client.ip} ${server.ip}:${server.port} ${name} ${why} ${response} ${id}`.toLowerCase(),
   };
@@ -254,6 +256,11 @@ function namespaceOf({ namespace, pod_unknown: podUnknown }) {
 function searchNames({ ip, namespace, pod, workload, service }) {
   const fullName = (name) => name ? `${namespace ?? ""}/${name}` : "";
   return ` ${fullName(pod)} ${fullName(workload)} ${service ?? ""} ${ip} `.toLowerCase();
+}
+
+/** Returns the host that was asked of a gateway, and the backends behind it. */
+function searchGateway(gateway) {
+  return gateway ? ` ${gateway.host ?? ""} ${String(gateway.backends ?? "").replaceAll(",", " ")} `.toLowerCase() : "";
 }
 
 function describeReason({ symptom, ...record }) {

@@ -20,6 +20,7 @@ import { BY_CONFIGURATION, BY_REQUEST, OF_DEPARTED_POD } from "./reasons.js";
  * @property {boolean} isFailure
  * @property {boolean} isConnecting
  * @property {boolean} hasWorked
+ * @property {boolean} dependsOnRequest
  */
 /** @typedef {Map<string, Map<string, number[]>>} Successes */
 
@@ -91,7 +92,7 @@ export function judgeState(verdict, failed, successes, now) {
     /** @param {string[]} pods */
     const timesOf = (...pods) => successes.get(flow.route)?.get(JSON.stringify([formOf(flow), ...pods])) ?? [];
     const recovery = findRecovery(flows, timesOf(flow.target, flow.ips[0]), anyServer ? timesOf() : timesOf(flow.target), now);
-    if (recovery === null) {
+    if (recovery === null || verdict.dependsOnRequest) {
       for (const other of flows) open.add(other);
       isFailing ||= !isOverdue(flows, MIN_SILENCE, now);
       continue;

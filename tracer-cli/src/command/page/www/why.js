@@ -153,6 +153,7 @@ function showCause({ flow, to, state, count, counted, hasRequests, responses, fi
     html("ul", {}, ...mostFrequent(pairs).map(([pair, { count, flow }]) =>
       html("li", {}, html("span", {}, String(count)), html("button", { onclick: () => onOpen(flow) }, countedPairs.has(pair) ? pair : `${pair} (the same requests, as the other node saw them)`)))),
     pairs.size > MAX_PAIRS ? html("div", { class: "quiet small" }, `and ${pairs.size - MAX_PAIRS} more`) : null,
+    record.gateway?.ended_by ? html("p", {}, `Ended by: ${record.gateway.ended_by}`) : null,
     html("p", {}, explanation),
     stateText === null ? null : html("p", {}, stateText),
     isFixed ? null : html("p", { class: "remedy" }, `To do: ${remedy}`),

@@ -1,0 +1,64 @@
+//! What the records of a subject show about gateways, and which of a gateway's failures they may lack.
+
+use super::subject::Subject;
+use crate::records::UnreadableGateways;
+use crate::records::outline::RecordNames;
+use std::collections::BTreeSet;
+use tracer_api::{Gap, GatewayVisit};
+use tracer_istio::gap::GapKind;
+
+/// The largest number of entries in each set. A daemon searches for a limited number of names.
+const MAX_NAMES: usize = 24;
+
+/// The calls from a gateway to one of its backends. Both are written as `namespace/name`.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct BackendLeg {
+    pub(super) gateway: String,
+    pub(super) backend: String,
+}
+
+/// The gateways of a search, as `namespace/name`.
+#[derive(Debug, Default)]
+pub(super) struct SeenGateways {
+    /// The gateways that the subject's records name.
+    own: BTreeSet<String>,
+    unreadable: UnreadableGateways,
+    /// The gateways with failures that may be the subject's, although their records do not name it.
+    with_unnamed_failures: BTreeSet<String>,
+    /// The legs behind the subject's host that stand in for the answers that cannot be read.
+    pub(super) legs: BTreeSet<BackendLeg>,
+}
+
+impl SeenGateways {
+    /// Adds a record of the subject.
+    pub(super) fn add(&mut self, subject: &Subject, names: &RecordNames<'_>) {
+        let Some(visit) = names.gateway else { return };
+        insert_bounded(&mut self.own, || visit.full_name());
+        self.unreadable.add(Some(visit));
+        for backend in visit.backends.iter().filter(|_| visit.unreadable && subject.is_host_of(names)) {
+            insert_bounded(&mut self.legs, || BackendLeg { gateway: visit.full_name(), backend: backend.clone() });
+        }
+    }
+
+    /// Adds a failure that is not known to be the subject's, and whose record lacks some of its hosts.
+    pub(super) fn add_unnamed_failure(&mut self, visit: &GatewayVisit) {
+        insert_bounded(&mut self.with_unnamed_failures, || visit.full_name());
+    }
+
+    /// Returns the gaps of an answer. `may_be_unseen_host` is set if the subject can be a host, and has no record.
+    pub(super) fn find_gaps(&self, may_be_unseen_host: bool) -> impl Iterator<Item = Gap> {
+        let unnamed = self.with_unnamed_failures.iter().find(|name| may_be_unseen_host || self.own.contains(*name));
+        let unnamed = unnamed.map(|gateway| {
+            let says = format!("calls failed at the gateway {gateway} whose records do not show each host");
+            Gap::new(GapKind::GatewayHost, says)
+                .with_remedy(format!("ask `mesh-tracer why {}`", tracer_text::shell_word(gateway)))
+        });
+        self.unreadable.find_gap().into_iter().chain(unnamed)
+    }
+}
+
+fn insert_bounded<T: Ord>(set: &mut BTreeSet<T>, value: impl FnOnce() -> T) {
+    if set.len() < MAX_NAMES {
+        set.insert(value());
+    }
+}
