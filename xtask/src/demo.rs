@@ -1,6 +1,7 @@
 //! `cargo xtask demo`: starts a real mesh that makes calls of all kinds. mesh-tracer must reach the right verdict on
 //! each call.
 
+mod gateway;
 mod later_requests;
 
 use std::io::{BufRead, BufReader, Write};
@@ -40,6 +41,7 @@ pub(crate) fn run_demo(workspace: &Workspace, keep: bool, kube: bool) -> Result<
     let elapsed = shell::start_stopwatch();
     let folder = create_demo_folder(workspace)?;
     let mesh = later_requests::copy_mesh_with_limits(&workspace.root().join("testing/lab/meshes/demo"), &folder)?;
+    gateway::add_gateway(&mesh)?;
     let expected = count_calls(&mesh)?;
 
     let cluster = mesh.join("cluster.yaml");
@@ -71,6 +73,7 @@ pub(crate) fn run_demo(workspace: &Workspace, keep: bool, kube: bool) -> Result<
         println!("\n{result} verdicts before and after these changes are right, after {:.0} s.", elapsed());
         problems.extend(new_problems);
     }
+    problems.extend(gateway::call_and_ask(&daemon)?);
     problems.extend(ask_about_healthy_workload(&daemon)?);
     for line in &problems {
         println!("NOT AS EXPECTED: {line}");
