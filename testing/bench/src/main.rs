@@ -12,6 +12,7 @@ mod environment;
 mod export;
 mod failures;
 mod fleet;
+mod gateway;
 mod kernel;
 mod report;
 mod storm;
@@ -80,6 +81,8 @@ enum Benchmark {
     },
     /// Measure later packets, open flows and failing requests, beside a released version
     Failures(failures::FailureBenchArgs),
+    /// Measure what an ingress gateway with 5,000 requests a second costs the daemon
+    Gateway(gateway::GatewayBenchArgs),
     /// Measure the daemon and `explain` with 10,000 NetworkPolicies, beside a released version
     NetworkPolicy(engine::network_policy::PolicyBenchArgs),
 }
@@ -107,6 +110,7 @@ fn main() -> ExitCode {
         }
         Benchmark::Cluster { pods, json } => cluster::run_cluster_bench(&workspace, pods, json.as_deref()),
         Benchmark::Failures(args) => failures::run_failure_bench(&workspace, &args),
+        Benchmark::Gateway(args) => gateway::run_gateway_bench(&workspace, &args),
         Benchmark::NetworkPolicy(args) => engine::network_policy::run_policy_bench(&workspace, &args),
         Benchmark::Fleet { json } => fleet::run_fleet_bench(&workspace, json.as_deref()),
         Benchmark::Kernel { connections, figures: FigureArgs { pairs, json } } => {

@@ -1,4 +1,4 @@
-//! Requests on kept-alive connections between two local addresses, for `cargo xtask bench failures`.
+//! Requests on kept-alive connections between two local addresses, for the benchmarks `failures` and `gateway`.
 //!
 //! One thread is both the client and the server, so each request and each response is exactly one packet.
 
@@ -13,16 +13,23 @@ use socket2::{Domain, Socket, Type};
 use super::{MESSAGE_SIZE, StreamResult, raise_open_files};
 use crate::clock;
 
-const REQUEST: &str = "GET /items/1 HTTP/1.1\r\nhost: shop\r\nuser-agent: tracer-lab\r\naccept: */*\r\n\r\n";
-
 #[derive(Args)]
 pub struct KeepAliveArgs {
     /// Connect from this local address
     #[arg(long)]
     client: Ipv4Addr,
+    /// Connect from this many consecutive addresses in turn
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    clients: u32,
     /// Listen on this local address
     #[arg(long)]
     server: Ipv4Addr,
+    /// Listen on this port [default: any]
+    #[arg(long)]
+    port: Option<u16>,
+    /// Answer as an ingress gateway does, and let the connections ask for this many hosts in turn
+    #[arg(long, conflicts_with = "opaque", value_parser = clap::value_parser!(u32).range(1..))]
+    gateway_hosts: Option<u32>,
     /// Open this many connections. The first request of each succeeds
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     connections: u32,
@@ -47,14 +54,14 @@ impl KeepAliveArgs {
     /// Sends the requests, and prints the cost of all but the first ones as JSON.
     pub fn run(self) -> Result<()> {
         raise_open_files()?;
-        let listener = TcpListener::bind((self.server, 0)).context("cannot listen")?;
-        let [request, success] = self.messages(200);
-        let [_, response] = self.messages(self.status);
+        let listener = TcpListener::bind((self.server, self.port.unwrap_or_default())).context("cannot listen")?;
+        let [success, response] = [200, self.status].map(|status| self.response(status));
         let mut connections = Vec::new();
-        for _ in 0..self.connections {
-            let mut ends = connect(self.client, &listener).context("cannot connect")?;
+        for number in 0..self.connections {
+            let client = Ipv4Addr::from_bits(self.client.to_bits() + number % self.clients);
+            let (mut ends, request) = (connect(client, &listener).context("cannot connect")?, self.request(number));
             exchange(&mut ends, &request, &success)?;
-            connections.push(ends);
+            connections.push((ends, request));
         }
         let (cpu, start) = (clock::cpu_time(), clock::now());
         for (number, index) in (0..self.requests).zip((0..connections.len()).cycle()) {
@@ -62,11 +69,12 @@ impl KeepAliveArgs {
             if let Some(rate) = self.rate.filter(|rate| number % (rate / 1000).max(1) == 0) {
                 clock::sleep_until(start + number * 1_000_000_000 / rate);
             }
-            exchange(&mut connections[index], &request, &response)?;
+            let (ends, request) = &mut connections[index];
+            exchange(ends, request, &response)?;
         }
         let result = StreamResult {
             messages: self.requests,
-            bytes: self.requests * (request.len() + response.len()) as u64,
+            bytes: self.requests * (self.request(0).len() + response.len()) as u64,
             wall: Duration::from_nanos(clock::now() - start),
             cpu: clock::cpu_time().saturating_sub(cpu),
         };
@@ -77,13 +85,25 @@ impl KeepAliveArgs {
         Ok(())
     }
 
-    /// Returns a request and its response.
-    fn messages(&self, status: u16) -> [Vec<u8>; 2] {
+    /// Returns the request of the connection with this number.
+    fn request(&self, number: u32) -> Vec<u8> {
         if self.opaque {
-            return [vec![1; MESSAGE_SIZE], vec![2; MESSAGE_SIZE]];
+            return vec![1; MESSAGE_SIZE];
         }
-        let head = format!("HTTP/1.1 {status} Status\r\ncontent-type: text/plain\r\ncontent-length: 64\r\n\r\n");
-        [REQUEST.into(), (head + &".".repeat(64)).into()]
+        let host = self.gateway_hosts.map_or("shop".to_owned(), |hosts| format!("site-{}.example", number % hosts));
+        format!("GET /items/1 HTTP/1.1\r\nhost: {host}\r\nuser-agent: tracer-lab\r\naccept: */*\r\n\r\n").into()
+    }
+
+    fn response(&self, status: u16) -> Vec<u8> {
+        let filler = ".".repeat(64);
+        let (headers, body) = match (self.gateway_hosts, status) {
+            _ if self.opaque => return vec![2; MESSAGE_SIZE],
+            (None, _) => ("content-type: text/plain", &*filler),
+            (Some(_), 404) => ("server: istio-envoy", ""),
+            (Some(_), 503) => ("server: istio-envoy", "no healthy upstream"),
+            (Some(_), _) => ("server: istio-envoy\r\nx-envoy-upstream-service-time: 1", &*filler),
+        };
+        format!("HTTP/1.1 {status} Status\r\n{headers}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).into()
     }
 }
 
