@@ -14,6 +14,7 @@ pub mod verdict;
 pub mod gap;
 pub mod mesh;
 pub mod walk;
+pub mod gateway_calls;
 pub mod party;
 pub mod predict;
 pub mod open_connection;

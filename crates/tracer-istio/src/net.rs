@@ -1,7 +1,7 @@
 //! Basic types: names, endpoints, kernel identifiers and kernel time.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 /// The default port on which a proxy accepts the connections that its own pod opens (`proxyListenPort`).
@@ -15,6 +15,9 @@ pub const HBONE_PORT: u16 = 15008;
 
 /// The mark of all sockets of ztunnel: listeners, accepted sockets and client sockets.
 pub const ZTUNNEL_MARK: u32 = 0x539;
+
+/// A client somewhere outside the cluster. Conditions on its address are unknown.
+pub const OUTSIDE_CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 /// A shared, immutable string. Every record clones many names, so a clone must be cheap: it only increments a counter.
 pub type Name = arcstr::ArcStr;

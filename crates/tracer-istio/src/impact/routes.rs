@@ -1,12 +1,12 @@
-//! Judges the routes of gateways by the calls that `mesh::gateway::calls` derives before and after a change.
+//! Judges the routes of gateways by the calls that `gateway_calls` derives before and after a change.
 //!
 //! The calls from before show what the change takes away. Those from after show which requests a new route takes over.
 
 use super::{CallChange, CallPrediction, ChangedFacts, Effect, EffectDoubt, TrackedCall};
 use crate::gap::GapKind;
+use crate::gateway_calls::{RouteCall, find_route_calls};
 use crate::mesh::facts::{Kind, ObjectKey};
 use crate::mesh::gateway::ObjectField;
-use crate::mesh::gateway::calls::{RouteCall, find_route_calls};
 use crate::mesh::gateway::certificate::list_certificates;
 use crate::mesh::gateway::orphans::{Orphan, find_orphans, is_waypoint};
 use crate::mesh::index::Index;

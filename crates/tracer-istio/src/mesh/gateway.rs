@@ -9,20 +9,18 @@
 //! | `virtual_host` | G4: the routes for a request |
 //! | `diagnosis` | the object and the field that explain a missing listener, filter chain or virtual host |
 //! | `backend` | the same for a missing cluster |
-//! | `calls` | the gateways that serve a host, and a call for each route |
-//! | `sample` | a request that fulfils the conditions of a route |
 //! | `orphans` | the routes that attach nowhere, and the Gateways without a pod |
 
 pub(crate) mod attachment;
 pub(crate) mod backend;
-pub mod calls;
 pub(crate) mod certificate;
 pub(crate) mod diagnosis;
 pub(crate) mod listener;
 pub mod orphans;
-mod sample;
 pub(crate) mod server;
 pub(crate) mod virtual_host;
+
+pub use server::{find_gateways, is_of_istio};
 
 use super::facts::{
     AuthorizationPolicy, Kind, Labels, ObjectKey, Pod, PolicyTarget, RequestAuthentication, RouteDestination,

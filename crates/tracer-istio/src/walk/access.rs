@@ -8,14 +8,13 @@ use crate::mesh::authorization::{
     self, AccessDecision, AccessDoubt, AccessRequest, ClientIdentity, Denial, HttpAccess,
 };
 use crate::mesh::facts::{AuthorizationPolicy, Enrolment, MeshConfig, MtlsMode, ObjectKey, Pod};
-use crate::mesh::gateway::calls::OUTSIDE_CLIENT;
 use crate::mesh::gateway::find_gateway_policies;
 use crate::mesh::index::AddressOwner;
 use crate::mesh::protocol::ListenerProtocol;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::request_authentication::{self, TokenCheck};
 use crate::mesh::xds::client_tls::HopEncryption;
-use crate::net::{Endpoint, HBONE_PORT, Name};
+use crate::net::{Endpoint, HBONE_PORT, Name, OUTSIDE_CLIENT};
 use ipnet::IpNet;
 use std::fmt;
 use std::net::IpAddr;

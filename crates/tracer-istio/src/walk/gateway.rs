@@ -17,7 +17,6 @@ use super::{access, left_out};
 use crate::gap::GapKind;
 use crate::mesh::facts::{Pod, ServerTlsMode};
 use crate::mesh::gateway::ObjectField;
-use crate::mesh::gateway::calls::OUTSIDE_CLIENT;
 use crate::mesh::gateway::certificate::{Certificate, certificate_field, check_certificate};
 use crate::mesh::gateway::diagnosis::{self, Diagnosis};
 use crate::mesh::gateway::listener::{ChainFilter, FilterChain, PortListener};
@@ -26,7 +25,7 @@ use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::request::RequestHead;
 use crate::mesh::xds::client_tls::HopEncryption;
 use crate::mesh::xds::routes::normalize_host;
-use crate::net::{Endpoint, Name};
+use crate::net::{Endpoint, Name, OUTSIDE_CLIENT};
 use crate::verdict::{Cause, Class, Reason};
 use std::sync::Arc;
 

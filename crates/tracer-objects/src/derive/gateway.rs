@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::{Delta, Fact, Labels, ObjectKey, Pod};
-use tracer_istio::mesh::gateway::calls::is_of_istio;
+use tracer_istio::mesh::gateway::is_of_istio;
 use tracer_istio::mesh::index::Index;
 
 /// The label by which the Service selects the pods.

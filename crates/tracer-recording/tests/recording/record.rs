@@ -140,6 +140,7 @@ fn all_codes_are_as_published() {
         Component::SourceProxy,
         Component::Network,
         Component::Waypoint,
+        Component::Gateway,
         Component::DestinationProxy,
         Component::Application,
     ];

@@ -12,12 +12,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tracer_api::Gap;
 use tracer_istio::gap::GapKind;
+use tracer_istio::gateway_calls::{find_entries, is_gateway_address};
 use tracer_istio::mesh::facts::Pod;
-use tracer_istio::mesh::gateway::calls::{OUTSIDE_CLIENT, find_entries, is_gateway_address};
 use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::mesh::network_policy::{CutLifeline, find_cut_lifelines};
 use tracer_istio::mesh::protocol::Protocol;
 use tracer_istio::net::Endpoint;
+use tracer_istio::net::OUTSIDE_CLIENT;
 use tracer_istio::walk::outcome::{Call, CallSource};
 
 /// Up to this number of pairs of a client and a server, each pair becomes a call.

@@ -6,7 +6,7 @@ use crate::command::facts::NOW;
 use crate::names::{Destination, DestinationHost, DestinationPort, OUTSIDE_ADDRESS, list_choices};
 use tracer_api::Gap;
 use tracer_istio::gap::GapKind;
-use tracer_istio::mesh::gateway::calls::{GatewayEntry, find_entries, find_foreign_entries, list_hosts};
+use tracer_istio::gateway_calls::{GatewayEntry, find_entries, find_foreign_entries, list_hosts};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Endpoint;
 use tracer_istio::walk::outcome::CallSource;

@@ -9,7 +9,7 @@ use tracer_api::{Coverage, RouteImpact};
 use tracer_istio::gap::GapKind;
 use tracer_istio::impact::{ChangedFacts, ChangedObject, Effect, GatewayState, ObjectAction, RouteChange};
 use tracer_istio::mesh::facts::{Kind, ObjectKey};
-use tracer_istio::mesh::gateway::calls::find_gateways;
+use tracer_istio::mesh::gateway::find_gateways;
 use tracer_istio::mesh::gateway::orphans::OrphanFault;
 use tracer_istio::mesh::index::Index;
 use tracer_objects::{ChangeGap, GapScope, Manifests};

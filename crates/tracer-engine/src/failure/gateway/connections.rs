@@ -13,9 +13,8 @@ use crate::socket::{Close, FinSender, Payload, Protocol, Reset};
 use std::time::Duration;
 use tracer_istio::mesh::facts::{Kind, ServerTlsMode};
 use tracer_istio::mesh::gateway::ObjectField;
-use tracer_istio::mesh::gateway::calls::OUTSIDE_CLIENT;
 use tracer_istio::mesh::index::Index;
-use tracer_istio::net::{Endpoint, Ktime};
+use tracer_istio::net::{Endpoint, Ktime, OUTSIDE_CLIENT};
 use tracer_istio::verdict::{Basis, CandidateReason, Cause, Causes, Class, Reason, Verdict};
 use tracer_istio::walk::outcome::{Call, CallSource, Caveat, Circumstances, ClientBytes, Component, Outcome, Step};
 

@@ -11,9 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracer_istio::limits;
 use tracer_istio::mesh::facts::{Delta, Fact, Kind, ObjectKey, Pod};
-use tracer_istio::mesh::gateway::calls::OUTSIDE_CLIENT;
 use tracer_istio::mesh::index::Index;
-use tracer_istio::net::{Ktime, Name};
+use tracer_istio::net::{Ktime, Name, OUTSIDE_CLIENT};
 use tracer_istio::walk::explain_mesh;
 use tracer_istio::walk::outcome::{Call, CallSource, ClientBytes, Outcome};
 

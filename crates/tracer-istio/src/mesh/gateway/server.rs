@@ -183,7 +183,7 @@ pub(crate) fn rank_host(host: &str, name: &str) -> Option<usize> {
 }
 
 /// Returns the controller of a Gateway's class, if it is known (`FetchGatewayClass`).
-pub fn find_controller<'a>(index: &'a Index, gateway: &Gateway) -> Option<&'a str> {
+pub(crate) fn find_controller<'a>(index: &'a Index, gateway: &Gateway) -> Option<&'a str> {
     let class = index.gateway_classes().iter().find(|class| class.key.name == gateway.class);
     class.map(|class| &*class.controller).or(match &*gateway.class {
         "istio" => Some(CONTROLLER),

@@ -10,7 +10,7 @@ use tracer_istio::impact::{ChangedFacts, InvalidChange, ObjectAction};
 use tracer_istio::mesh::facts::{
     Delta, Enrolment, Fact, Kind, Labels, ObjectKey, Pod, SidecarProxy, UnreadObject, Workload,
 };
-use tracer_istio::mesh::gateway::calls::is_of_istio;
+use tracer_istio::mesh::gateway::is_of_istio;
 use tracer_istio::mesh::index::{Index, PodIdentity};
 use tracer_istio::net::{Ktime, Name};
 

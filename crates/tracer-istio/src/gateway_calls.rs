@@ -1,26 +1,25 @@
 //! The ways into the mesh: the gateways that serve a host, and a call for each of their routes.
 
-use super::ObjectField;
-use super::attachment::{check_attachment, is_isolated};
-use super::listener::{ChainFilter, PortListener};
-use super::sample::{RequestSample, build_request};
-use super::server::{Server, ServiceTarget, find_servers, find_service_targets};
-pub use super::server::{find_controller, find_gateways, is_of_istio};
-use super::virtual_host::{find_gateway_host, list_matches, route_field};
+mod sample;
+
 use crate::mesh::facts::{Kind, ObjectKey, Pod, RouteDestination, ServerTlsMode};
+use crate::mesh::gateway::ObjectField;
+use crate::mesh::gateway::attachment::{check_attachment, is_isolated};
+use crate::mesh::gateway::listener::{ChainFilter, PortListener};
+use crate::mesh::gateway::server::{
+    Server, ServiceTarget, find_controller, find_gateways, find_servers, find_service_targets,
+};
+use crate::mesh::gateway::virtual_host::{find_gateway_host, list_matches, route_field};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::hosts::is_subset_of;
 use crate::mesh::index::Index;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::request::RequestHead;
-use crate::net::{Endpoint, Ktime, Name};
+use crate::net::{Endpoint, Ktime, Name, OUTSIDE_CLIENT};
 use crate::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
+use sample::{RequestSample, build_request};
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
-
-/// A client somewhere outside the cluster. Conditions on its address are unknown.
-pub const OUTSIDE_CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
 /// The label that replaces the `*` of a host in a derived call.
 const ANY_LABEL: &str = "any-host";
@@ -144,7 +143,7 @@ pub fn find_foreign_entries(index: &Index, host: &str) -> Vec<(ObjectField, Opti
     let routed: BTreeSet<&ObjectKey> = index
         .routes_for_gateway_host(host)
         .flat_map(|(_, routes)| routes)
-        .filter_map(|routes| super::attachment::find_source(index, routes))
+        .filter_map(|routes| crate::mesh::gateway::attachment::find_source(index, routes))
         .flat_map(|(_, route)| route.gateways.iter().map(|parent| &parent.key))
         .collect();
     let is_foreign = |gateway: &&crate::mesh::facts::Gateway| {
