@@ -34,6 +34,7 @@ type result struct {
 	Start      string `json:"start"`
 	End        string `json:"end"`
 	Port       int    `json:"port"`
+	IsSecured  bool   `json:"is_secured,omitempty"`
 	Got        string `json:"got"`
 	Status     int    `json:"status,omitempty"`
 	GRPCStatus int    `json:"grpc_status,omitempty"`
@@ -93,7 +94,7 @@ func (c call) make(certificates []tls.Certificate, r *result) error {
 		if err := secured.Handshake(); err != nil {
 			return err
 		}
-		conn = secured
+		conn, r.IsSecured = secured, true
 	}
 	return c.request(conn, r)
 }

@@ -70,6 +70,9 @@ impl LogLine {
 pub struct Truth {
     /// `answer`, `refused`, `reset`, `closed`, `alert`, `not-tls`, `timeout`, or the text of another error.
     pub got: String,
+    /// Whether the client completed a TLS handshake.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_secured: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -23,9 +23,9 @@ fn has_failed(truth: &Truth) -> bool {
     truth.signature.is_none() && (truth.grpc_status.is_some() || truth.status.is_none_or(|status| status >= 400))
 }
 
-/// Returns whether a call failed in a way that its client's node can see. The answers inside TLS are hidden.
-pub fn has_visible_failure(call: &Call, truth: &Truth) -> bool {
-    has_failed(truth) && (call.send != "tls" || truth.status.is_none())
+/// Returns whether a call failed in a way that its client's node can see. What follows a TLS handshake is hidden.
+pub fn has_visible_failure(truth: &Truth) -> bool {
+    has_failed(truth) && !truth.is_secured
 }
 
 /// Grades a call by its record. `answer` is that of `why` for the call's client.
@@ -46,7 +46,7 @@ pub fn grade_record(call: &Call, truth: &Truth, record: Option<&Value>, answer: 
     }
     if !is_true(record) {
         let has_tls_gap = items(&answer["gaps"]).iter().any(|gap| TLS_GAPS.contains(&text(&gap["code"])));
-        let is_hidden = !is_rejected && !has_visible_failure(call, truth) && has_tls_gap;
+        let is_hidden = !is_rejected && !has_visible_failure(truth) && has_tls_gap;
         let remark = format!("{} as {reason}", text(&record["class"]));
         return if is_hidden { Grade::Gap("the answer is inside TLS".to_owned()) } else { Grade::Disagrees(remark) };
     }
@@ -96,7 +96,8 @@ mod tests {
         let delivered = json!({ "class": "mesh-routed", "reason": "to-gateway" });
         let stated = json!({ "gaps": [{ "code": "gateway-tls" }] });
         let is_gap = |send: &str, answer: &Value| {
-            let (call, truth) = make_call(send, false);
+            let (call, mut truth) = make_call(send, false);
+            truth.is_secured = send == "tls";
             matches!(grade_record(&call, &truth, Some(&delivered), answer), Grade::Gap(_))
         };
         assert!(is_gap("tls", &stated) && !is_gap("tls", &json!({})) && !is_gap("http", &stated));

@@ -39,7 +39,7 @@ pub(crate) fn grade_calls(
         let records = ask(&observe)?;
         let is_complete = calls().all(|((call, truth), result)| {
             let record = find_record(call, result.port, &records);
-            record.is_some_and(|record| record["class"] == "rejected" || !has_visible_failure(call, truth))
+            record.is_some_and(|record| record["class"] == "rejected" || !has_visible_failure(truth))
         });
         Ok((is_complete || elapsed() > VERDICT_SECONDS).then_some(records))
     })?;
