@@ -1,4 +1,5 @@
-//! Analyzes a workload whose script, environment and ConfigMap are the fuzzer's input. The answer must not contain
+//! Analyzes a workload whose script, environment and ConfigMap are the fuzzer's input, as are the host and the
+//! regular expression of its route at a gateway. The answer must not contain
 //! control characters, apart from line breaks and ANSI colour sequences.
 #![no_main]
 
@@ -29,6 +30,12 @@ spec:
         volumeMounts: [{name: config, mountPath: /config}]
 ---
 {apiVersion: v1, kind: Service, metadata: {name: db}, spec: {clusterIP: None, selector: {app: db}, ports: [{name: http, port: 80}]}}
+---
+{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: db}, spec: {parentRefs: [{name: door}], hostnames: [''],
+ rules: [{matches: [{path: {type: RegularExpression, value: ''}}], backendRefs: [{name: absent, port: 80}]}]}}
+---
+{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: door},
+ spec: {gatewayClassName: istio, listeners: [{name: http, port: 80, protocol: HTTP}]}}
 ";
 
 fuzz_target!(|text: &str| {
@@ -37,6 +44,9 @@ fuzz_target!(|text: &str| {
     let container = &mut manifests.objects[1].value["spec"]["template"]["spec"]["containers"][0];
     container["args"][0] = text.into();
     container["env"][1]["value"] = text.into();
+    let route = &mut manifests.objects[3].value["spec"];
+    route["hostnames"][0] = text.lines().next().unwrap_or_default().into();
+    route["rules"][0]["matches"][0]["path"]["value"] = text.lines().last().unwrap_or_default().into();
     let analysis = analyze(&manifests, None, &IstioInstallation::default()).expect("an answer to any configuration");
     let mut out = Vec::new();
     write_answer(&analysis, &[], AnswerFormat::Text, 120, &mut out).expect("a vector takes text");

@@ -137,6 +137,8 @@ fn analyze_names_the_routes_that_fail() {
     {
         analyze(&manifests).assert(0, &["0 errors, 0 hints"]);
     }
+    let shared = istio_gateway(SERVER).replace("istio: ingress", "gateway.networking.k8s.io/gateway-name: public");
+    analyze(&(managed() + &shared)).assert(0, &["0 errors, 0 hints"]);
     let foreign = route("cart", &rule("/cart", "cart, namespace: other"));
     analyze(&(managed() + &foreign))
         .assert(1, &["backend-not-granted", "HTTPRoute shop/cart, spec.rules[0]", "1 error"]);

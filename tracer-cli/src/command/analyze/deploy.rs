@@ -267,7 +267,10 @@ fn assume_gateways(index: &Index, workloads: &[Value], report: &mut AnalysisRepo
         return Vec::new();
     }
     let injector = Injector::new(index);
-    let manifests = workloads.iter().filter_map(|own| WorkloadManifest::read(own).ok()?);
+    let manifests = workloads.iter().filter_map(|own| {
+        let deployment = || GatewayDeployment::read(own).filter(|own| own.is_deployed(index));
+        WorkloadManifest::read(own).ok()?.or_else(|| Some(deployment()?.workload))
+    });
     let derive = |own: WorkloadManifest| {
         injector.create_pod(&own, &own.key.name, index.namespace(&own.key.namespace).map(|own| &own.labels)).pod
     };

@@ -1,9 +1,7 @@
 //! The Gateways and routes for which `calls` derives no call, with the reason.
 
 use super::ObjectField;
-use super::attachment::{
-    Detachment, check_attachment, find_generating_gateway, find_source, resolve_gateway_name, shares_host,
-};
+use super::attachment::{Detachment, check_attachment, list_named_gateways, shares_host};
 use super::diagnosis::{Diagnosis, explain_detachment};
 use super::server::{Server, find_controller, find_gateways, find_servers, find_service_targets, is_of_istio};
 use super::virtual_host::has_http_routes;
@@ -14,7 +12,7 @@ use crate::mesh::index::Index;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::net::{Ktime, Name};
 use crate::verdict::Cause;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// A Gateway that no simulated pod serves, or a route that one of its Gateways does not take.
@@ -74,7 +72,7 @@ pub fn find_orphans(index: &Index, as_of: Ktime) -> Vec<Orphan> {
     let all: BTreeMap<_, _> = index.routes_of_gateways().map(|routes| (routes.object(), routes)).collect();
     for ((kind, key), routes) in all {
         let path = if routes.is_gateway_api() { "spec.parentRefs" } else { "spec.gateways" };
-        for gateway in list_named(index, routes) {
+        for gateway in list_named_gateways(index, routes) {
             let fault = match (served.get(&gateway), known.get(&gateway)) {
                 (Some(servers), _) => find_detachment(servers, routes),
                 (None, Some(fault)) => fault.clone(),
@@ -86,19 +84,6 @@ pub fn find_orphans(index: &Index, as_of: Ktime) -> Vec<Orphan> {
         }
     }
     orphans
-}
-
-/// Returns the Gateways that routes name.
-fn list_named(index: &Index, routes: &HostRoutes) -> BTreeSet<(Kind, ObjectKey)> {
-    if let Some((_, route)) = find_source(index, routes) {
-        return route.gateways.iter().map(|parent| (Kind::Gateway, parent.key.clone())).collect();
-    }
-    let resolve = |name: &Name| {
-        let (namespace, name) = resolve_gateway_name(name, &routes.key.namespace);
-        let (kind, name) = find_generating_gateway(name).map_or((Kind::IstioGateway, name), |own| (Kind::Gateway, own));
-        (kind, ObjectKey { namespace: namespace.into(), name: name.into() })
-    };
-    routes.gateways.iter().filter(|name| **name != "mesh").map(resolve).collect()
 }
 
 /// Returns why the server that comes closest does not take the routes. Returns `None` if one takes them.

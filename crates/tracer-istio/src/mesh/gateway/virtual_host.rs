@@ -70,13 +70,13 @@ pub(crate) fn find_host_for_path<'a>(
             };
             let is_isolated = is_isolated(server, &route_host);
             let mut merged: Option<(usize, RouteTable<'a>)> = None;
-            let matches = path.and_then(|path| scope.index.find_path_matches(candidates, path));
+            let matches = path.and_then(|path| scope.index.find_path_matches(candidates, server.gateway(), path));
             let best_rank = server.hosts().filter_map(|(_, own)| rank_host(own, host)).max();
             // Whatever their paths are, the first routes with the best rank decide the domain and the table's age.
-            let (mut next, mut has_domain) = (0, false);
+            let (mut next, mut has_domain) = (matches.as_ref().map_or(0, |own| own.first), false);
             loop {
                 let at = match matches.as_ref().filter(|_| has_domain) {
-                    Some(matches) => matches.range(next..).next().map_or(candidates.len(), |(at, _)| *at),
+                    Some(matches) => matches.routes.range(next..).next().map_or(candidates.len(), |(at, _)| *at),
                     None => next,
                 };
                 let Some(routes) = candidates.get(at).map(AsRef::as_ref) else { break };
@@ -87,7 +87,7 @@ pub(crate) fn find_host_for_path<'a>(
                     continue;
                 }
                 has_domain |= Some(rank) == best_rank || route_rank == usize::MAX;
-                let member = || (routes, matches.as_ref().map(|own| own.get(&at).cloned().unwrap_or_default()));
+                let member = || (routes, matches.as_ref().map(|own| own.routes.get(&at).cloned().unwrap_or_default()));
                 let table = || (rank.max(route_rank), RouteTable { server, members: vec![member()] });
                 match &mut merged {
                     _ if !routes.is_gateway_api() => tables.push(table()),
