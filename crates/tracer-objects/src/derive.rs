@@ -60,7 +60,7 @@ pub fn complete_facts<'o>(index: &mut Index, at: Ktime, objects: impl IntoIterat
     for object in objects.into_iter().filter(|object| is_needed(object) || is_gateway(object)) {
         match WorkloadManifest::read(object) {
             _ if is_gateway(object) => {
-                gateways.extend(GatewayDeployment::read(object).map(|own| (own.gateway.clone(), own)))
+                gateways.extend(GatewayDeployment::read(object).map(|own| (own.gateway.clone(), own)));
             }
             Ok(Some(manifest)) => drop(workloads.insert((manifest.key.clone(), manifest.kind), manifest)),
             Ok(None) => listed.push(object),

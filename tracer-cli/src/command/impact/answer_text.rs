@@ -102,7 +102,7 @@ fn write_answer(answer: &ImpactAnswer, coverage: &Coverage, columns: usize, out:
 pub(super) fn list_routes(routes: &[RouteImpact]) -> Vec<String> {
     let describe =
         |RouteImpact { effect, url, method, before, after, decided_by, diverted_to, route, .. }: &RouteImpact| {
-            let method = method.iter().filter(|own| **own != "GET").map(|own| format!("{own} ")).collect::<String>();
+            let method = method.as_ref().filter(|own| **own != "GET").map(|own| format!("{own} ")).unwrap_or_default();
             let change = match &**effect {
                 "breaks" if after.reason.is_none() && decided_by.is_none() => {
                     "no gateway has this address and port any more".to_owned()

@@ -115,7 +115,9 @@ pub fn impact_on_calls<R: Read>(
     let (mut text, mut has_problems, mut rest) = (String::new(), !review.cut_off.is_empty(), &reviewed[..]);
     if review.routes.has_problems(&guard) {
         has_problems = true;
-        answer_text::list_routes(&review.routes.list_affected()).iter().for_each(|line| warn!("gateway route: {line}"));
+        for line in answer_text::list_routes(&review.routes.list_affected()) {
+            warn!("gateway route: {line}");
+        }
     }
     for line in &lines {
         let line = match (line, format) {

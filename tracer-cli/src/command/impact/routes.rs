@@ -12,6 +12,7 @@ use tracer_istio::mesh::facts::{Kind, ObjectKey};
 use tracer_istio::mesh::gateway::find_gateways;
 use tracer_istio::mesh::gateway::orphans::OrphanFault;
 use tracer_istio::mesh::index::Index;
+use tracer_istio::verdict::{Cause, Reason};
 use tracer_objects::{ChangeGap, GapScope, Manifests};
 
 /// The results for all derived calls.
@@ -39,7 +40,7 @@ impl RouteReview {
         coverage.extend(unknown.into_gaps());
         let describe = |own: &RouteChange| {
             let verdict = &own.change.after.verdict;
-            let why = verdict.cause().map(|cause| cause.code()).or(verdict.reason.map(|reason| reason.code()));
+            let why = verdict.cause().map(Cause::code).or(verdict.reason.map(Reason::code));
             format!("{} ({})", own.url, why.unwrap_or("rejected"))
         };
         if let Some(calls) = name_some(&self.0.iter().filter(|own| own.is_new_failure()).map(describe).collect()) {
