@@ -203,6 +203,129 @@
   steps: [call 2x/ 3s 2x/, call -timeout=1s 2x/ 2x/?sleep=3s 2x/, call -grpc -timeout=2s 1x/stream?count=1 2x/stream?count=12]
   reproduced: deadline exceeded
 
+# The only server behind a gateway fails its readiness probe.
+- name: gateway-no-endpoint
+  server: {readinessProbe: *readiness}
+  gateway: {named_for: &everywhere ["@HOST@", client, gateway, server], response: 503 UH, path: server}
+  objects: &routed [{kind: VirtualService, spec: {http: [{route: &to-server [{destination: {host: server, port: {number: 7481}}}]}]}}]
+  steps: [call -host=@HOST@ -gap=500ms 5x/ 1x/unready 30x/]
+  reproduced: " 503 UH "
+  expect: no-healthy-upstream
+
+# Some requests take longer than the timeout of the gateway's route.
+- name: gateway-timeout
+  gateway: {named_for: *everywhere, response: 504 UT, path: timeout}
+  objects: &hurried [{kind: VirtualService, spec: {http: [{timeout: 2s, route: *to-server}]}}]
+  steps: [call -host=@HOST@ 5x/ 4x/?sleep=4s 3x/]
+  reproduced: " 504 UT "
+  expect: route-timeout
+
+# The same within TLS. Only the gateway's connection to the server shows the timeout.
+- name: gateway-tls-timeout
+  gateway: {named_for: ["@HOST@", gateway, server], path: timeout}
+  objects: *hurried
+  steps: [call -host=@HOST@ -tls 5x/ 4x/?sleep=4s 3x/]
+  reproduced: " 504 UT "
+  expect: route-timeout
+
+# The client sends a Host that no VirtualService of the gateway has.
+- name: gateway-unknown-host
+  gateway: {named_for: [www.@HOST@, client, gateway], response: 404 NR}
+  objects: *routed
+  steps: [call -host=@HOST@ 3x/, call -host=www.@HOST@ 10x/]
+  reproduced: " 404 NR "
+  expect: gateway-unknown-host
+
+# The VirtualService misspells the name of its Gateway. The commands of `why` repair that.
+- name: gateway-route-not-bound
+  gateway: {named_for: *everywhere, response: 404 NR, path: VirtualService}
+  objects: [{kind: VirtualService, spec: {gateways: [shopp], http: [{route: *to-server}]}}]
+  steps: [call -host=@HOST@ -fresh 5x/, paste-fix @HOST@, call -host=@HOST@ -fresh 5x/]
+  reproduced: " 404 NR "
+  expect: gateway-unknown-host/route-not-bound
+
+# The route names the pod's port instead of the Service's. The commands of `why` repair that.
+- name: gateway-backend-missing
+  gateway: {named_for: *everywhere, response: 503 NC, path: VirtualService}
+  objects: *routed
+  steps:
+  - 'kubectl patch service server --type=json --patch=[{"op":"replace","path":"/spec/ports/0/port","value":80}]'
+  - sleep 8
+  - call -host=@HOST@ -fresh 5x/
+  - paste-fix @HOST@
+  - call -host=@HOST@ -fresh 5x/
+  reproduced: " 503 NC "
+  expect: no-healthy-upstream/backend-missing
+
+# The route names a subset that no DestinationRule has. The client uses TLS, so the answers cannot be read.
+- name: gateway-tls-backend-missing
+  gateway: {named_for: *everywhere, path: VirtualService}
+  objects: [{kind: VirtualService, spec: {http: [{route: [{destination: {host: server, port: {number: 7481}, subset: v1}}]}]}}]
+  steps: [call -host=@HOST@ -tls -fresh 5x/]
+  reproduced: " 503 NC "
+  expect: no-healthy-upstream/backend-missing
+
+# The server behind a gateway listens on 127.0.0.1 only.
+- name: gateway-server-refuses
+  server: {args: [serve, -bind=127.0.0.1]}
+  gateway: {named_for: *everywhere, response: 503 UF}
+  objects: *routed
+  steps: [call -host=@HOST@ 5x/]
+  reproduced: " 503 "
+  expect: app-not-listening
+
+# A policy of the gateway denies one path.
+- name: gateway-denied
+  gateway: {named_for: *everywhere, response: "403", path: AuthorizationPolicy}
+  objects:
+  - {kind: VirtualService, spec: {http: [{route: *to-server}]}}
+  - kind: AuthorizationPolicy
+    spec: {selector: {matchLabels: {app: gateway}}, action: DENY, rules: [{to: [{operation: {ports: ["8080"], paths: [/admin]}}]}]}
+  steps: [call -host=@HOST@ 3x/ 5x/admin 3x/]
+  reproduced: " 403 - rbac_access_denied"
+  expect: authorization-denied
+
+# The credentialName of one host names no Secret. The gateway's other host works.
+- name: gateway-missing-secret
+  gateway:
+    servers: [{port: {number: 443, name: https-pay, protocol: HTTPS}, hosts: [./pay.@HOST@], tls: {mode: SIMPLE, credentialName: pay}}]
+    named_for: [pay.@HOST@, client, gateway, server]
+    path: credentialName
+  objects: [{kind: VirtualService, spec: {hosts: ["@HOST@", pay.@HOST@], http: [{route: *to-server}]}}]
+  steps: [call -host=@HOST@ -tls 3x/, call -host=pay.@HOST@ -tls 10x/]
+  reproduced: "times: .*(connection reset|EOF)"
+  expect: gateway-handshake-failed/certificate-missing
+
+# No server of the gateway has the client's server name.
+- name: gateway-unknown-server-name
+  gateway: {named_for: [www.@HOST@, client, gateway]}
+  objects: *routed
+  steps: [call -host=@HOST@ -tls 3x/, call -host=www.@HOST@ -tls 10x/]
+  reproduced: "times: .*(connection reset|EOF)"
+  expect: gateway-handshake-failed/server-name-unknown
+
+# The gateway's Service has a port for which no Gateway has a server.
+- name: gateway-refused-port
+  gateway: {named_for: [client, gateway]}
+  objects: *routed
+  steps: [call -host=@HOST@ 3x/, call -host=@HOST@ -port=81 5x/]
+  reproduced: connection refused
+  expect: gateway-not-listening/port-without-server
+
+# A client of the gateway speaks HTTP/1.0, which Envoy refuses by default.
+- name: gateway-http-1-0
+  gateway: {named_for: *everywhere, response: 426 DPE}
+  objects: *routed
+  steps: [call -host=@HOST@ 3x/, call -host=@HOST@ -http10 10x/, call -host=@HOST@ 3x/]
+  reproduced: "times: 426"
+  expect: not-http-on-http-port/http-1-0
+
+# The control for gateways: HTTP and HTTPS work, on kept-alive and on new connections.
+- name: gateway-control
+  gateway: {named_for: *everywhere}
+  objects: *routed
+  steps: [call -host=@HOST@ -workers=3 20x/, call -host=@HOST@ -fresh 10x/, call -host=@HOST@ -tls 5x/, call -host=@HOST@ -tls -fresh 5x/]
+
 # The control: HTTP, gRPC and TCP all work.
 - name: control
   steps: [call 10x/, call -grpc 2x/stream?count=2, talk 5xping]

@@ -2,7 +2,9 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
+	"crypto/tls"
 	"flag"
 	"fmt"
 	"io"
@@ -89,11 +91,11 @@ func (p *plan) report() {
 		p.ok, p.failedFirst+p.failedLater, p.failedFirst, p.failedLater)
 }
 
-// dial connects to the Service `server`. The kubelet provides its address, so no scenario depends on DNS.
-func dial(ctx context.Context, port int) (net.Conn, error) {
-	host := os.Getenv("SERVER_SERVICE_HOST")
+// dial connects to a Service. The kubelet provides its address, so no scenario depends on DNS.
+func dial(ctx context.Context, service string, port int) (net.Conn, error) {
+	host := os.Getenv(strings.ToUpper(service) + "_SERVICE_HOST")
 	if host == "" {
-		log.Fatal("this namespace has no Service `server`")
+		log.Fatalf("this namespace has no Service `%s`", service)
 	}
 	return (&net.Dialer{KeepAlive: -1}).DialContext(ctx, "tcp4", net.JoinHostPort(host, strconv.Itoa(port)))
 }
@@ -105,27 +107,41 @@ func call(args []string) {
 	grpc := p.Bool("grpc", false, "use HTTP/2 with gRPC's content type and status trailer")
 	stagger := p.Duration("stagger", 0, "the pause between the starts of two workers")
 	stay := p.Bool("stay", false, "wait for SIGTERM at the end")
+	host := p.String("host", "", "call the gateway, with this Host and TLS server name")
+	gatewayPort := p.Int("port", 0, "call this port of the gateway, instead of 80 or 443")
+	secure := p.Bool("tls", false, "use HTTPS, and accept any certificate")
+	old := p.Bool("http10", false, "use HTTP/1.0")
 	p.Parse(args)
 
-	port, contentType := httpPort, "application/octet-stream"
+	service, port, contentType := "server", httpPort, "application/octet-stream"
 	if *grpc {
 		port, contentType = grpcPort, "application/grpc"
 	}
+	origin := fmt.Sprintf("http://server:%d", port)
+	if *secure {
+		service, port, origin = "gateway", cmp.Or(*gatewayPort, 443), "https://"+*host
+	} else if *host != "" {
+		service, port, origin = "gateway", cmp.Or(*gatewayPort, 80), "http://"+*host
+	}
+	connect := func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx, service, port) }
 	var running sync.WaitGroup
 	for range *workers {
 		transport := &http.Transport{
-			DialContext:       func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx, port) },
+			DialContext:       connect,
+			TLSClientConfig:   &tls.Config{InsecureSkipVerify: true},
 			DisableKeepAlives: *fresh,
 			Protocols:         new(http.Protocols),
 		}
 		transport.Protocols.SetHTTP1(!*grpc)
 		transport.Protocols.SetUnencryptedHTTP2(*grpc)
+		var sender http.RoundTripper = transport
+		if *old {
+			sender = http10(connect)
+		}
 		running.Add(1)
 		go func() {
 			defer running.Done()
-			p.follow(func(path string) (string, bool) {
-				return post(transport, fmt.Sprintf("http://server:%d%s", port, path), contentType, *p.timeout)
-			})
+			p.follow(func(path string) (string, bool) { return post(sender, origin+path, contentType, *p.timeout) })
 		}()
 		time.Sleep(*stagger)
 	}
@@ -136,8 +152,21 @@ func call(args []string) {
 	}
 }
 
+// http10 sends each request as an HTTP/1.0 GET on a connection of its own.
+type http10 func(ctx context.Context, network, address string) (net.Conn, error)
+
+func (connect http10) RoundTrip(request *http.Request) (*http.Response, error) {
+	conn, err := connect(request.Context(), "", "")
+	if err != nil {
+		return nil, err
+	}
+	context.AfterFunc(request.Context(), func() { conn.Close() })
+	fmt.Fprintf(conn, "GET %s HTTP/1.0\r\nHost: %s\r\n\r\n", request.URL.RequestURI(), request.URL.Host)
+	return http.ReadResponse(bufio.NewReader(conn), request)
+}
+
 // post sends one POST. Unlike a GET, a POST is not silently repeated by Go's transport.
-func post(transport *http.Transport, url, contentType string, timeout time.Duration) (failure string, reused bool) {
+func post(transport http.RoundTripper, url, contentType string, timeout time.Duration) (failure string, reused bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(c httptrace.GotConnInfo) { reused = c.Reused }})
@@ -179,7 +208,7 @@ func talk(args []string) {
 		if !reused {
 			ctx, cancel := context.WithTimeout(context.Background(), *p.timeout)
 			defer cancel()
-			if conn, err = dial(ctx, tcpPort); err != nil {
+			if conn, err = dial(ctx, "server", tcpPort); err != nil {
 				return err.Error(), false
 			}
 			opened = time.Now()

@@ -7,9 +7,10 @@
 //	app mtu N                  set the MTU of this pod's eth0
 //	app unplug                 take this pod's eth0 down
 //	app forget                 empty this pod's own conntrack table
+//	app certificate FOLDER     write a self-signed tls.crt and its tls.key
 //	app idle                   wait for SIGTERM
 //
-// The client only connects to the Service `server` of its own namespace.
+// The client only connects to the Services `server` and `gateway` of its own namespace.
 package main
 
 import (
@@ -31,10 +32,10 @@ const (
 func main() {
 	commands := map[string]func([]string){
 		"serve": serve, "call": call, "talk": talk, "tap": tap, "mtu": setMTU, "unplug": unplug, "forget": forget,
-		"idle": func([]string) { awaitTerm() },
+		"certificate": writeCertificate, "idle": func([]string) { awaitTerm() },
 	}
 	if len(os.Args) < 2 || commands[os.Args[1]] == nil {
-		log.Fatal("usage: app serve|call|talk|tap|mtu|unplug|forget|idle")
+		log.Fatal("usage: app serve|call|talk|tap|mtu|unplug|forget|certificate|idle")
 	}
 	commands[os.Args[1]](os.Args[2:])
 }

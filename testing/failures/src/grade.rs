@@ -1,6 +1,6 @@
 //! Compares the problems that `why` lists with the truth of a scenario.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::scenario::Scenario;
@@ -20,6 +20,32 @@ pub(crate) fn grade_answers(scenario: &Scenario, failed: u64, answers: &[Vec<Val
     let is_named = problems().filter_map(name_of).any(|name| is_within(&name, expected));
     ensure!(is_named, "{expected} is not named: {summary}");
     Ok(summary)
+}
+
+/// Fails unless the answer for one subject of a gateway's scenario has the expected reason, response and path, and shows
+/// the problem as over only if a fix was pasted.
+pub(crate) fn grade_subject(scenario: &Scenario, answer: &Value) -> Result<()> {
+    let problems = answer["troubles"].as_array().context("the answer has no troubles")?;
+    let summary = describe_all(problems);
+    let (Some(expected), Some(gateway)) = (&scenario.expect, &scenario.gateway) else {
+        ensure!(
+            answer["flows"] != 0 && problems.iter().all(is_only_route_unknown),
+            "false alarm or no flow: {summary}"
+        );
+        return Ok(());
+    };
+    let is_expected = |problem: &&Value| {
+        name_of(problem).is_some_and(|name| is_within(&name, expected)) && problem["gateway"].is_object()
+    };
+    let problem = problems.iter().find(is_expected).with_context(|| format!("{expected} is not named: {summary}"))?;
+    for (key, value, wanted) in
+        [("responses", &problem["responses"], &gateway.response), ("path", &problem["gateway"]["path"], &gateway.path)]
+    {
+        ensure!(wanted.iter().all(|wanted| value.to_string().contains(wanted)), "{key} {value} lacks {wanted:?}");
+    }
+    let is_over = !problem["works_since"].is_null();
+    ensure!(is_over == scenario.has_fix(), "the state is {}, works since {}", problem["state"], problem["works_since"]);
+    Ok(())
 }
 
 /// Returns whether a problem stands for flows whose route is unknown, without a sign that they failed. The server's node

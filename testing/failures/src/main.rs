@@ -8,7 +8,7 @@ mod trial;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context, Result, anyhow};
 use clap::Parser;
 use tracer_failure_tests::cluster::{self, TestCluster, run_in_lanes};
 use tracer_failure_tests::tapes;
@@ -72,7 +72,11 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
             let trial = Trial::new(&cluster, scenario, options.healthy)?;
             let (part, failed) = trial.run()?;
             parts.push(part);
-            grade::grade_answers(scenario, failed, &trial.ask_why()?)
+            let answers = trial.ask_why()?;
+            for subject in scenario.gateway.iter().flat_map(|gateway| &gateway.named_for) {
+                grade::grade_subject(scenario, &trial.ask_about(subject)?).with_context(|| format!("why {subject}"))?;
+            }
+            grade::grade_answers(scenario, failed, &answers)
         });
     });
     tally.run_item("the daemons kept running", || cluster.check_daemons().map(|()| String::new()));

@@ -15,11 +15,26 @@ pub(crate) struct Scenario {
     pub(crate) name: String,
     client: Map<String, Value>,
     server: Map<String, Value>,
+    pub(crate) gateway: Option<GatewayCase>,
     objects: Vec<IstioObject>,
     pub(crate) steps: Vec<String>,
     pub(crate) reproduced: Option<String>,
     pub(crate) expect: Option<String>,
     pub(crate) also: Vec<String>,
+}
+
+/// The part of a scenario that concerns its ingress gateway.
+#[derive(Deserialize, Default)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct GatewayCase {
+    /// Further servers of the Gateway.
+    servers: Vec<Value>,
+    /// The subjects for which `why` must name the expected reason.
+    pub(crate) named_for: Vec<String>,
+    /// The status and the response flag that `why` must show for them, such as `404 NR`.
+    pub(crate) response: Option<String>,
+    /// A text that the path to the end of the call must have, such as the field that ends it.
+    pub(crate) path: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -51,13 +66,25 @@ impl Scenario {
         self.server.contains_key("resources")
     }
 
-    /// Returns the list of all objects except the two Deployments.
+    pub(crate) fn has_fix(&self) -> bool {
+        self.steps.iter().any(|step| step.starts_with("paste-fix"))
+    }
+
+    /// Returns the host that the scenario's gateway serves.
+    pub(crate) fn host(&self) -> String {
+        format!("{}.example", self.name)
+    }
+
+    /// Returns the list of all objects except the Deployments and the gateway.
     pub(crate) fn shared_objects(&self) -> Result<Value> {
         let mut list: Value = serde_saphyr::from_str(include_str!("../namespace.yaml"))?;
         let items = list["items"].as_array_mut().context("namespace.yaml has no items")?;
         for IstioObject { kind, spec } in &self.objects {
             let (group, mut full_spec) = match kind.as_str() {
                 "DestinationRule" => ("networking", json!({ "host": "server", "exportTo": ["."] })),
+                "VirtualService" if self.gateway.is_some() => {
+                    ("networking", json!({ "hosts": ["@HOST@"], "gateways": ["shop"], "exportTo": ["."] }))
+                }
                 "VirtualService" => ("networking", json!({ "hosts": ["server"], "exportTo": ["."] })),
                 _ => ("security", json!({})),
             };
@@ -79,11 +106,24 @@ impl Scenario {
         let pod = &mut deployment["spec"]["template"];
         let (settings, command) = if side == "client" { (&self.client, "idle") } else { (&self.server, "serve") };
         pod["spec"]["containers"][0]["args"] = json!([command]);
+        if side == "client" && self.gateway.is_some() {
+            pod["metadata"]["labels"]["sidecar.istio.io/inject"] = json!("false");
+        }
         for (key, value) in settings {
             let parent = if key == "annotations" { &mut pod["metadata"] } else { &mut pod["spec"]["containers"][0] };
             parent[key] = value.clone();
         }
         Ok(deployment)
+    }
+}
+
+impl GatewayCase {
+    /// Returns the list of the gateway's objects.
+    pub(crate) fn objects(&self, node: &str) -> Result<Value> {
+        let mut list: Value = serde_saphyr::from_str(&include_str!("../gateway.yaml").replace("@NODE@", node))?;
+        let servers = list["items"][0]["spec"]["servers"].as_array_mut().context("gateway.yaml has no servers")?;
+        servers.extend(self.servers.iter().cloned());
+        Ok(list)
     }
 }
 

@@ -97,15 +97,15 @@ fn parse_inputs(inputs: &str) -> Vec<InputLine<'_>> {
     inputs.lines().filter_map(parse).collect()
 }
 
-/// Returns the inputs of one scenario: the kernel's events of its pods, the ticks of its time, and all objects except
-/// those of other scenarios. The namespaces of all scenarios end with `suffix`.
+/// Returns the inputs of one scenario: the kernel's events of its pods, the ticks of its time, and the objects of its
+/// namespace and of the installation. The namespaces of all scenarios end with `suffix`.
 fn select_inputs<'t>(inputs: &[InputLine<'t>], part: &TapePart, suffix: &str) -> Vec<&'t str> {
     let namespace = format!("\"{}\"", part.namespace);
     let so_far = || inputs.iter().filter(|input| input.at <= *part.time.end());
     let own_objects = so_far().filter(|input| input.kind == "cluster" && input.text.contains(&namespace));
     let addresses: BTreeSet<_> = own_objects.filter_map(|input| pod_address(input.text)).collect();
     let is_kept = |input: &&InputLine<'_>| match input.kind {
-        "cluster" => input.text.contains(&namespace) || !input.text.contains(suffix),
+        "cluster" => input.text.contains(&namespace) || !input.text.contains(suffix) && is_shared(input.text),
         "clock" => true,
         _ if !part.time.contains(&input.at) => false,
         _ => {
@@ -117,6 +117,13 @@ fn select_inputs<'t>(inputs: &[InputLine<'t>], part: &TapePart, suffix: &str) ->
         }
     };
     so_far().filter(is_kept).map(|input| input.text).collect()
+}
+
+/// Returns whether an input about the cluster concerns no namespace, or one of the installation.
+fn is_shared(line: &str) -> bool {
+    const SHARED: [&str; 4] = ["default", "istio-system", "kube-system", "mesh-tracer"];
+    let namespace = read_field(line, "\"namespace\":");
+    namespace.is_none_or(|namespace| SHARED.contains(&namespace.trim_matches('"')))
 }
 
 /// Returns whether an input concerns a connection within a pod. Applications call 127.0.0.6 when they mean a peer.

@@ -14,12 +14,14 @@ use tracer_harness::processes::{ChildProcess, pause};
 use tracer_harness::shell;
 use tracer_system::clock;
 
-use crate::scenario::Scenario;
+use crate::scenario::{GatewayCase, Scenario};
 
 /// The output of all clients, in the folder of a scenario.
 pub(crate) const CLIENT_OUTPUT: &str = "client.txt";
 /// The seconds between the last request and the question. The slowest verdict takes 12 s.
 const VERDICT_SECONDS: u32 = 13;
+/// The seconds in which istiod pushes a change to the proxies.
+const PUSH_SECONDS: u32 = 5;
 /// The seconds between two rollouts of `keep-replacing-server`.
 const ROLLOUT_GAP_SECONDS: u32 = 20;
 
@@ -53,11 +55,15 @@ impl<'a> Trial<'a> {
             self.wait_until_ready(side)?;
             let follow = ["logs", &format!("deployment/{side}"), "--follow", "--all-containers"];
             logs.push(self.start_writing(&format!("{side}.log"), &follow)?);
+            // The client gets the address of the gateway's Service when it starts.
+            if let Some(gateway) = self.scenario.gateway.as_ref().filter(|_| side == "server") {
+                logs.push(self.start_gateway(gateway)?);
+            }
         }
         wait_seconds(2);
         let mut clients = Vec::new();
         for step in &self.scenario.steps {
-            let step = step.replace("@HEALTHY@", &format!("{}s", self.healthy_seconds));
+            let step = self.fill_in(&step.replace("@HEALTHY@", &format!("{}s", self.healthy_seconds)));
             let words: Vec<_> = step.split_whitespace().collect();
             self.run_step(&words, &mut clients).with_context(|| format!("the step `{step}` failed"))?;
         }
@@ -74,26 +80,55 @@ impl<'a> Trial<'a> {
     /// Returns the problems that `why` finds for the client and for the server.
     pub(crate) fn ask_why(&self) -> Result<[Vec<Value>; 2]> {
         let ask = |side: &str| {
-            let why = |format: &str| {
-                let mut why = self.cluster.mesh_tracer();
-                why.args([
-                    "why",
-                    "--all-nodes",
-                    &format!("{}/{side}", self.namespace),
-                    "--details",
-                    "--output",
-                    format,
-                ]);
-                shell::read_output(why.args(["--since", &self.since.to_string()]))
-            };
-            self.write(&format!("why-{side}.txt"), &why("text")?)?;
-            let answer = why("json")?;
-            self.write(&format!("why-{side}.json"), &answer)?;
-            let answer: Value = serde_json::from_str(&answer).context("the answer of `why` is not JSON")?;
-            ensure!(answer["flows"] != 0, "`why` knows no flow of the {side}");
+            let answer = self.ask_about(side)?;
+            // A gateway that fails from the start never calls the server.
+            let may_be_unused = side == "server" && self.scenario.gateway.is_some();
+            ensure!(answer["flows"] != 0 || may_be_unused, "`why` knows no flow of the {side}");
             answer["troubles"].as_array().cloned().context("the answer of `why` has no troubles")
         };
         Ok([ask("client")?, ask("server")?])
+    }
+
+    /// Returns the answer of `why`, and saves it. A subject without a dot is a workload of the scenario.
+    pub(crate) fn ask_about(&self, subject: &str) -> Result<Value> {
+        let name = self.fill_in(subject);
+        let full_name = if name.contains('.') { name.clone() } else { format!("{}/{name}", self.namespace) };
+        let why = |format: &str| {
+            let mut why = self.cluster.mesh_tracer();
+            why.args(["why", "--all-nodes", &full_name, "--details", "--output", format]);
+            shell::read_output(why.args(["--since", &self.since.to_string()]))
+        };
+        self.write(&format!("why-{name}.txt"), &why("text")?)?;
+        let answer = why("json")?;
+        self.write(&format!("why-{name}.json"), &answer)?;
+        serde_json::from_str(&answer).context("the answer of `why` is not JSON")
+    }
+
+    /// Runs the commands that `why` prints for the first problem of the subject.
+    fn paste_fix(&self, subject: &str) -> Result<()> {
+        wait_seconds(PUSH_SECONDS);
+        let answer = self.ask_about(subject)?;
+        let commands = answer["troubles"][0]["commands"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let script = commands.collect::<Vec<_>>().join("\n");
+        ensure!(!script.is_empty(), "`why` has no commands for {subject}");
+        self.write("fix.sh", &script)?;
+        shell::read_output(self.cluster.shell()?.args(["-e", "-c", &script]))?;
+        wait_seconds(PUSH_SECONDS);
+        Ok(())
+    }
+
+    /// Starts the gateway on the server's node, and follows its log.
+    fn start_gateway(&self, gateway: &GatewayCase) -> Result<ChildProcess> {
+        shell::run(Command::new(self.cluster.programs().join("app")).arg("certificate").arg(&self.folder))?;
+        let mut create = self.command(&["create", "secret", "tls", "shop", "--cert=tls.crt", "--key=tls.key"]);
+        shell::read_output(create.current_dir(&self.folder))?;
+        self.apply("gateway", &gateway.objects(&self.cluster.server_node)?)?;
+        self.wait_until_ready("gateway")?;
+        self.start_writing("gateway.log", &["logs", "deployment/gateway", "--follow"])
+    }
+
+    fn fill_in(&self, text: &str) -> String {
+        text.replace("@NAMESPACE@", &self.namespace).replace("@HOST@", &self.scenario.host())
     }
 
     fn run_step(&self, words: &[&str], clients: &mut Vec<ChildProcess>) -> Result<()> {
@@ -124,6 +159,7 @@ impl<'a> Trial<'a> {
                 wait_seconds(2);
                 self.write(CLIENT_OUTPUT, &log).map(|()| log.contains(" failed="))
             })?,
+            ["paste-fix", subject] => self.paste_fix(subject)?,
             ["kubectl", ref args @ ..] => drop(self.kubectl(args)?),
             ["sleep", seconds] => wait_seconds(seconds.parse()?),
             _ => bail!("README.md has no such step"),
@@ -139,10 +175,15 @@ impl<'a> Trial<'a> {
         match &self.scenario.reproduced {
             None => ensure!(failed == 0, "not reproduced: {failed} requests failed, but all must succeed"),
             Some(pattern) => {
-                let logs = [CLIENT_OUTPUT, "client.log", "server.log", "pods.json"].map(|file| self.read(file));
+                let logs = [CLIENT_OUTPUT, "client.log", "server.log", "gateway.log", "pods.json"];
+                let logs = logs.map(|file| self.read(file));
                 ensure!(failed > 0, "not reproduced: no request failed");
                 ensure!(Regex::new(pattern)?.is_match(&logs.concat()), "not reproduced: no log has `{pattern}`");
             }
+        }
+        if self.scenario.has_fix() {
+            let summary = output.lines().next_back().unwrap_or_default();
+            ensure!(summary.contains(" failed=0 "), "not repaired: the last client printed `{summary}`");
         }
         Ok(failed)
     }
@@ -150,7 +191,7 @@ impl<'a> Trial<'a> {
     fn apply(&self, name: &str, object: &Value) -> Result<()> {
         let programs = self.cluster.programs().display().to_string();
         let file = format!("{name}.json");
-        let text = object.to_string().replace("@NAMESPACE@", &self.namespace).replace("@PROGRAMS@", &programs);
+        let text = self.fill_in(&object.to_string()).replace("@PROGRAMS@", &programs);
         self.write(&file, &text)?;
         shell::read_output(self.command(&["create", "--validate=false", "--filename"]).arg(self.folder.join(file)))
             .map(drop)

@@ -2,6 +2,7 @@
 
 mod failures;
 pub(crate) mod flow_records;
+mod gateways;
 mod states;
 mod subjects;
 

@@ -12,10 +12,15 @@ use tracer_api::{Line, Record};
 use tracer_recording::replay::Replay;
 use tracer_recording::tape::TapeReader;
 
-/// Defines a test for each placement and each scenario.
+/// Defines a test for each placement and each scenario. The scenarios with a gateway have only the tape of one node.
 macro_rules! scenarios {
-    ($($name:ident)*) => {
-        const TESTED: &[&str] = &[$(stringify!($name)),*];
+    ($($name:ident)*; $($with_gateway:ident)*) => {
+        const TESTED: &[&str] = &[$(stringify!($name),)* $(stringify!($with_gateway)),*];
+
+        $(#[test]
+        fn $with_gateway() {
+            check_tapes("one-node", stringify!($with_gateway), &["node.tape"]);
+        })*
 
         mod one_node {
             $(#[test]
@@ -37,7 +42,10 @@ scenarios! {
     application_404 application_500 bound_to_localhost certificate_expired conntrack_lost control crash endpoints_gone
     grpc_stream_timeout healthy_endings healthy_rollouts keep_alive_race keep_alive_race_nginx listener_drain
     mtls_mismatch mtu_black_hole outlier_ejection overflow peer_silent proxy_idle_timeout rollout route_timeout
-    sidecar_exits_first sidecar_not_ready stale_endpoints
+    sidecar_exits_first sidecar_not_ready stale_endpoints;
+    gateway_backend_missing gateway_control gateway_denied gateway_http_1_0 gateway_missing_secret gateway_no_endpoint
+    gateway_refused_port gateway_route_not_bound gateway_server_refuses gateway_timeout gateway_tls_backend_missing
+    gateway_tls_timeout gateway_unknown_host gateway_unknown_server_name
 }
 
 /// The scenarios that only some machines can record.
@@ -48,6 +56,9 @@ const ONLY_AT_THE_SERVER: [&str; 2] = ["conntrack_lost", "mtu_black_hole"];
 
 /// The scenarios in which the client's proxy makes three attempts. The server's node cannot recognize a retry.
 const RETRIED: [&str; 2] = ["certificate_expired", "stale_endpoints"];
+
+/// The scenario in which the gateway's one connection to the server is a rejected flow too.
+const WITH_REJECTED_BACKEND_FLOW: &str = "gateway_server_refuses";
 
 #[test]
 fn every_scenario_has_a_test() {
@@ -80,7 +91,7 @@ fn check_tapes(placement: &str, test: &str, tapes: &[&str]) {
     let folder = testing_folder().join("data/failures").join(placement).join(name);
     let nodes: Vec<_> = tapes.iter().map(|tape| replay_problems(&folder.join(tape))).collect();
     let counts: Vec<_> = nodes.iter().map(|problems| count_by_name(problems)).collect();
-    let failed = count_failed_requests(&folder);
+    let failed = count_failed_requests(&folder) + u64::from(test == WITH_REJECTED_BACKEND_FLOW);
     let summary = format!("{failed} requests failed, and {tapes:?} have {counts:?}");
     let problems = || nodes.iter().flatten();
     let Some(expected) = &scenario.expect else {
