@@ -57,7 +57,12 @@ impl KeepAliveArgs {
         let listener = TcpListener::bind((self.server, self.port.unwrap_or_default())).context("cannot listen")?;
         let [success, response] = [200, self.status].map(|status| self.response(status));
         let mut connections = Vec::new();
+        let opening = clock::now();
         for number in 0..self.connections {
+            // A gateway's clients arrive one by one, as their later requests do.
+            if let Some(rate) = self.rate.filter(|_| self.gateway_hosts.is_some()) {
+                clock::sleep_until(opening + u64::from(number) * 1_000_000_000 / rate);
+            }
             let client = Ipv4Addr::from_bits(self.client.to_bits() + number % self.clients);
             let (mut ends, request) = (connect(client, &listener).context("cannot connect")?, self.request(number));
             exchange(&mut ends, &request, &success)?;
