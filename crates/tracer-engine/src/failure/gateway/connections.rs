@@ -9,7 +9,7 @@ use crate::failure::cuts::has_expired;
 use crate::failure::sign::{Ending, failed_handshake};
 use crate::flow::{FlowView, Side, SocketClosed};
 use crate::record::{Attribution, EvidenceKind, EvidenceLine, Failure, FlowRecord, GatewayVisit, LegKind, Reporter};
-use crate::socket::{Close, FinSender, Payload, Protocol, Reset};
+use crate::socket::{Close, FinSender, HttpResponse, Payload, Protocol, Reset};
 use std::time::Duration;
 use tracer_istio::mesh::facts::{Kind, ServerTlsMode};
 use tracer_istio::mesh::gateway::ObjectField;
@@ -25,6 +25,8 @@ const AT_ONCE: Duration = Duration::from_secs(1);
 struct Connection<'a> {
     sent: Option<&'a Payload>,
     answer: Option<&'a Payload>,
+    /// The first answer as it left the gateway, before the client's proxy changed its headers.
+    from_gateway: Option<HttpResponse>,
     /// How long after the client's first bytes the gateway closed, if it did so without having sent anything.
     closed_unanswered: Option<Duration>,
     /// The side that sent an alert after the ServerHello.
@@ -35,6 +37,8 @@ struct Connection<'a> {
 enum Rejection<'o> {
     /// The evidence fits these outcomes, which have the same reason.
     Simulated(Vec<&'o Outcome>, Basis),
+    /// Some routes give this answer for this reason, and the application behind the others can give it too.
+    Possible(Reason),
     /// The routes are unknown, or they do not show this end.
     Observed { candidates: Vec<CandidateReason>, is_certain: bool, what: &'static str, field: Option<ObjectField> },
 }
@@ -88,6 +92,10 @@ impl<'a> Connection<'a> {
         Self {
             sent: first.map(|first| &first.payload),
             answer: flow.root.first_from_server().map(|first| &first.payload),
+            from_gateway: flow.hop().and_then(|hop| match hop.first_from_server()?.payload {
+                Payload::HttpResponse(head) => Some(head),
+                _ => None,
+            }),
             closed_unanswered: unanswered.filter(|_| flow.events_lost == 0 && !flow.is_adopted()).map(waited),
             alert_by: closed.and_then(|closed| failed_handshake(&closed.close, side)),
         }
@@ -172,10 +180,28 @@ impl<'a> Connection<'a> {
                 observed(vec![refusal], true, "the request is HTTP/1.0, the gateway answers 426", None)
             }
             (Some(Payload::HttpResponse(head)), _) if head.status >= 400 && !has_error => {
-                let is_bare = head.empty_body != Some(false) || is_tls;
-                all_end(&|outcome| is_bare && outcome.path.proxy_answers == Some(head.status), Basis::Observed)
+                self.find_own_answer(*head, &routes)
             }
             _ => None,
+        }
+    }
+
+    /// Judges an error that the rules for failures skip: the request was not HTTP, or the client's proxy has marked the
+    /// answer as forwarded.
+    fn find_own_answer<'o>(&self, head: HttpResponse, routes: &[&'o Outcome]) -> Option<Rejection<'o>> {
+        let is_http = matches!(self.sent, Some(Payload::Http1 { .. } | Payload::Http2 { .. }));
+        let prescribes = |outcome: &&Outcome| {
+            let is_own = outcome.reason.class() == Class::Rejected && passage_of(outcome).hop.is_none();
+            is_own && outcome.path.proxy_answers == Some(head.status)
+        };
+        let mut own: Vec<_> = routes.iter().copied().filter(prescribes).collect();
+        let (reason, is_always) = (own.first()?.reason, own.len() == routes.len());
+        own.retain(|outcome| outcome.reason == reason);
+        match self.from_gateway.filter(|sent| sent.status == head.status).and_then(|sent| sent.upstream_service_time) {
+            _ if is_http && head.empty_body == Some(false) => None,
+            Some(true) => None,
+            None if !is_always => Some(Rejection::Possible(reason)),
+            Some(false) | None => Some(Rejection::Simulated(own, Basis::Observed)),
         }
     }
 }
@@ -226,6 +252,12 @@ fn reject(
     let mut verdict =
         Verdict { class: Class::Rejected, kernel: None, candidates: Vec::new(), ..result.verdict.clone() };
     let (passage, simulated) = match rejection {
+        Rejection::Possible(reason) => {
+            let delivered = result.verdict.reason.take().map(|reason| CandidateReason { reason, cause: None });
+            result.verdict.candidates.extend(delivered.into_iter().chain([CandidateReason { reason, cause: None }]));
+            (result.verdict.class, result.verdict.causes, result.ended_at) = (Class::Undetermined, Causes::new(), None);
+            return GatewayVisit { depends_on_request: true, ..gateway.visit() };
+        }
         Rejection::Simulated(outcomes, basis) => {
             let Outcome { reason, causes, path, .. } = outcomes[0];
             let cause = causes.first().copied();
@@ -236,7 +268,16 @@ fn reject(
                 "The answers are inside TLS and were not read, but no route for this server name reaches a backend."
                     .clone_into(&mut failure.details);
             }
-            (gateway.failed(index, &outcomes, None, at), Some(CandidateReason { reason: *reason, cause }))
+            let simulated = CandidateReason { reason: *reason, cause };
+            // A gateway checks its policies before it routes.
+            let is_policy = |caveat: &Caveat| matches!(caveat, Caveat::AuthorizationPolicy { .. });
+            if basis == Basis::Predicted && outcomes[0].caveats.iter().any(is_policy) {
+                let denial = CandidateReason { reason: Reason::AuthorizationDenied, cause: None };
+                (verdict.reason, verdict.causes) = (None, Causes::new());
+                verdict.candidates = vec![simulated.clone(), denial];
+                (failure.status, failure.response_flag) = (None, None);
+            }
+            (gateway.failed(index, &outcomes, None, at), Some(simulated))
         }
         Rejection::Observed { candidates, is_certain, what, field } => {
             let only = candidates.first().filter(|_| is_certain);
