@@ -388,6 +388,7 @@ mod tests {
             from: name.to_owned(),
             to: format!("{name}:8080"),
             pod: None,
+            host: None,
             count: 3,
             id: "n1-1-1".to_owned(),
             last: time,
@@ -421,6 +422,9 @@ mod tests {
             from: vec![name.to_owned()],
             state: ProblemState::Failing,
             works_since: None,
+            others_work_since: None,
+            gateway: None,
+            hosts: Vec::new(),
             idle: true,
             only_open_connections: false,
         };
