@@ -80,17 +80,19 @@ pub fn find_ending<'t>(call: &Call, truth: &'t Truth) -> Option<Ending<'t>> {
     let last = truth.log.last();
     // For TCP, the log has no details. Every application of the lab listens, so only a gateway refuses connections.
     let is_refused = last.and_then(|line| line.details.as_ref()).is_none_or(|details| details.contains("refused"));
+    let unanswered = unlogged(&[if call.send == "tls" { HANDSHAKE } else { WRONG_PROTOCOL }]);
     match last {
         None if truth.got == "refused" => unlogged(&["gateway-not-listening"]),
         None if truth.got == "timeout" => unlogged(&[]),
-        None if call.send == "tls" => unlogged(&[HANDSHAKE]),
-        None => unlogged(&[WRONG_PROTOCOL]),
+        None => unanswered,
         Some(line) if line.role == Gateway && line.upstream.is_none() => {
             Some(Ending { reasons: vec![HANDSHAKE, WRONG_PROTOCOL], line: last })
         }
         Some(line) if line.role == SourceProxy && line.has_flag("UF") && is_refused => {
             unlogged(&["gateway-not-listening"])
         }
+        // The sidecar passed the bytes on, and they were not answered. A gateway does not log a handshake that fails.
+        Some(line) if line.role == SourceProxy && line.status == 0 && truth.got != "timeout" => unanswered,
         Some(_) => unlogged(&[]),
     }
 }
