@@ -23,6 +23,9 @@ const BY_PAIR: &str =
     "source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason";
 const PAIR_SUMMARY: &str = "{{ $labels.source_workload_namespace }}/{{ $labels.source_workload }} -> \
     {{ $labels.destination_workload_namespace }}/{{ $labels.destination_workload }}: {{ $labels.reason }}";
+/// The rejections that clients from the internet cause on every public gateway. An alert on them would never end.
+const BY_SCANNERS: &str = "meshtracer_flow_rejections_total{source_workload=\"unknown\",reason=~\"no-route|gateway-wrong-protocol\"} \
+    or meshtracer_flow_rejections_total{source_workload=\"unknown\",cause=~\"host-not-served|server-name-unknown|server-name-missing|client-certificate-missing\"}";
 const REASON_LABEL: &str = "{{ $labels.reason }}";
 
 /// Returns the alerts on flows, and then those on mesh-tracer itself.
@@ -81,7 +84,8 @@ fn flow_rule(alert: Alert) -> AlertRule {
         Alert::Rejected => with_cause(warning(
             "the mesh rejects or stalls connections between two workloads",
             format!(
-                "sum by ({BY_PAIR}, cause) (rate(meshtracer_flow_rejections_total{{reason!~\"{}\"}}[5m])) > 0",
+                "sum by ({BY_PAIR}, cause) (rate(meshtracer_flow_rejections_total{{reason!~\"{}\"}}[5m])) > 0 \
+                 unless on (source_workload, reason, cause) ({BY_SCANNERS})",
                 reason_pattern(|reason| reason.class() == Class::Rejected && !reason.alerts().contains(&alert))
             ),
         )),

@@ -10,6 +10,11 @@ tests:
     values: 0+60x30
   - series: 'meshtracer_flow_rejections_total{reporter="source",source_workload="web",source_workload_namespace="shop",destination_workload="db",destination_workload_namespace="data",reason="blackhole",cause="unknown-destination"}'
     values: 7x30
+  # Scanners at a public gateway.
+  - series: 'meshtracer_flow_rejections_total{reporter="destination",source_workload="unknown",source_workload_namespace="unknown",destination_workload="ingress",destination_workload_namespace="edge",reason="gateway-unknown-host",cause="host-not-served",traffic="app"}'
+    values: 0+60x30
+  - series: 'meshtracer_flow_rejections_total{reporter="destination",source_workload="unknown",source_workload_namespace="unknown",destination_workload="ingress",destination_workload_namespace="edge",reason="gateway-wrong-protocol",cause="unknown",traffic="app"}'
+    values: 0+60x30
   # The kubelet probes a starting sidecar.
   - series: 'meshtracer_flow_rejections_total{reporter="source",source_workload="unknown",source_workload_namespace="unknown",destination_workload="es",destination_workload_namespace="search",reason="app-not-listening",cause="unknown",traffic="probe"}'
     values: 0+60x30
