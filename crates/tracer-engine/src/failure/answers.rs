@@ -44,9 +44,11 @@ pub(super) fn explain_at(case: &Case<'_>, head: HttpResponse) -> Option<Finding>
         return (head.status >= 500).then(|| app_error(case, from_app));
     }
     // Applications answer 4xx all the time. One that may be theirs counts only if a header or a route points to a proxy.
-    let is_predicted = case.outcomes.iter().any(|outcome| outcome.path.proxy_answers == Some(head.status));
-    if head.status < 500 && writers.application && writers.marks != Marks::Own && !(is_predicted && head.body.is_none())
-    {
+    let is_predicted = case.outcomes.iter().any(|outcome| {
+        let has_own_body = case.is_at_gateway && outcome.reason == Reason::AnsweredByRoute;
+        outcome.path.proxy_answers == Some(head.status) && (head.body.is_none() || has_own_body)
+    });
+    if head.status < 500 && writers.application && writers.marks != Marks::Own && !is_predicted {
         return None;
     }
     let by = writer.unwrap_or(Component::DestinationProxy);

@@ -155,6 +155,10 @@ impl<'a> Connection<'a> {
                             if outcomes.is_empty() { [handshake(None), vec![no_backend]].concat() } else { Vec::new() };
                         observed(candidates, false, "the connection ends without a ServerHello", None)
                     }
+                    // A policy on a TCP chain closes the connection at the client's first bytes.
+                    _ if waited < AT_ONCE && self.sent.is_some() && routes.iter().copied().any(may_be_denied) => {
+                        Some(Rejection::Possible(Reason::AuthorizationDenied))
+                    }
                     _ => None,
                 })
             }
@@ -198,7 +202,7 @@ impl<'a> Connection<'a> {
         let (reason, is_always) = (own.first()?.reason, own.len() == routes.len());
         own.retain(|outcome| outcome.reason == reason);
         match self.from_gateway.filter(|sent| sent.status == head.status).and_then(|sent| sent.upstream_service_time) {
-            _ if is_http && head.empty_body == Some(false) => None,
+            _ if is_http && head.empty_body == Some(false) && reason != Reason::AnsweredByRoute => None,
             Some(true) => None,
             None if !is_always => Some(Rejection::Possible(reason)),
             Some(false) | None => Some(Rejection::Simulated(own, Basis::Observed)),
@@ -213,6 +217,11 @@ fn is_by_server(close: &Close, side: Side) -> bool {
         (None, None) => return false,
     };
     !close.timed_out && is_own == (side == Side::Server)
+}
+
+fn may_be_denied(outcome: &Outcome) -> bool {
+    let has_policy = outcome.caveats.iter().any(|caveat| matches!(caveat, Caveat::AuthorizationPolicy { .. }));
+    has_policy && !passage_of(outcome).reads_http
 }
 
 fn ends_tls(outcome: &Outcome) -> bool {
