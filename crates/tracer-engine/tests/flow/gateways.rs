@@ -1,6 +1,6 @@
 //! Flows through ingress and egress gateways.
 
-use crate::lab::{Cluster, Lab, check, endpoint, flows};
+use crate::lab::{Cluster, Lab, check, endpoint, flows, key};
 use crate::wire::{Connection, Process, Sender, payloads};
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -9,7 +9,10 @@ use tracer_engine::socket::{
     Answer, AnswerError, CgroupOwner, Direction, HttpResponse, Payload, ResponseBody, SocketChange, SocketEvent,
 };
 use tracer_engine::{Engine, EngineConfig, Input};
-use tracer_istio::mesh::facts::MtlsMode;
+use tracer_istio::mesh::facts::{
+    Fact, GatewayServer, HttpMatch, HttpRoute, IstioGateway, L4Route, Labels, MtlsMode, RouteDestination,
+    RouteTimeouts, StringMatch, Timestamp, VirtualService,
+};
 use tracer_istio::net::{CgroupId, Ktime, NetNs};
 use tracer_istio::verdict::Reason;
 use tracer_istio::walk::outcome::Component;
@@ -23,13 +26,50 @@ const TO_GATEWAY: &str = "10.244.1.40:8443";
 const KUBELET_CGROUP: CgroupId = CgroupId(1);
 
 fn gateway_lab(mode: MtlsMode) -> Lab {
-    let cluster = Cluster::new(&["istio-system", "istio-ingress", "shop"])
+    Lab::new(gateway_cluster(mode))
+}
+
+fn gateway_cluster(mode: MtlsMode) -> Cluster {
+    Cluster::new(&["istio-system", "istio-ingress", "shop"])
         .gateway(GATEWAY, "10.244.1.40")
         .sidecar(WEB, "10.244.1.41")
         .plain(PLAIN, "10.244.1.42")
         .vip("shop/web", "10.96.0.8", &[("web-0", "10.244.1.41")], &[("http", 80, 8080)])
-        .mtls(mode);
-    Lab::new(cluster)
+        .mtls(mode)
+}
+
+/// The gateway's port leads to `shop/web`. A route itself answers requests for `/admin` with 403.
+fn cluster_with_routes(protocol: &str) -> Cluster {
+    let (mut cluster, hosts, created) = (gateway_cluster(MtlsMode::Strict), vec!["*".into()], Timestamp(0));
+    let (port_name, protocol) = ("main".into(), protocol.into());
+    let servers = vec![GatewayServer { port: 8443, port_name, protocol, bind: None, hosts: hosts.clone(), tls: None }];
+    let gateway =
+        IstioGateway { key: key("shop/public"), created, selector: Labels::default(), servers, manager: None };
+    let to_web = || vec![RouteDestination { host: "web".into(), port: Some(80), subset: None, weight: 0 }];
+    let route = |matches, route, response| HttpRoute {
+        name: "".into(),
+        matches,
+        route,
+        response,
+        abort: None,
+        rewrites: false,
+        timeouts: RouteTimeouts::default(),
+        delegate: None,
+    };
+    let admin = HttpMatch { uri: Some(StringMatch::Exact("/admin".into())), ..HttpMatch::default() };
+    let routes = VirtualService {
+        key: key("shop/web"),
+        created,
+        hosts,
+        gateways: vec!["public".into()],
+        export_to: None,
+        http: vec![route(vec![admin], Vec::new(), Some(403)), route(Vec::new(), to_web(), None)],
+        tls: Vec::new(),
+        tcp: vec![L4Route { matches: Vec::new(), route: to_web() }],
+        manager: None,
+    };
+    cluster.facts.extend([Fact::IstioGateway(gateway), Fact::VirtualService(routes)]);
+    cluster
 }
 
 /// Generates the events of a request that the gateway forwards.
@@ -135,6 +175,46 @@ fn judges_the_answers_of_a_gateway_without_its_routes() {
             assert_eq!((visit.host.as_deref(), visit.status), (Some("shop.example"), Some(head.status)));
             assert_eq!(flow.ended_at == Some(Component::Gateway), expected != "to-gateway", "{flow:#?}");
         }
+    }
+}
+
+#[test]
+fn judges_the_answers_of_a_gateway_by_its_routes() {
+    let (http, denial) = (payloads::http("shop.example"), own_answer(403, Some(ResponseBody::Other)));
+    for (sent, head, is_delivered) in [
+        (&http, denial, false),
+        // The header that marks a forwarded answer was not read.
+        (&http, HttpResponse { upstream_service_time: None, ..denial }, false),
+        (&http, HttpResponse { upstream_service_time: Some(true), ..denial }, true),
+        (&payloads::OTHER, own_answer(400, Some(ResponseBody::Other)), false),
+    ] {
+        let mut lab = Lab::new(cluster_with_routes("HTTP"));
+        let mut conn = open(&mut lab, outsider(1), sent);
+        if *sent == http {
+            answer(&mut lab, &mut conn, head, true);
+        } else {
+            lab.wire.send(&mut conn, Sender::Server, &Payload::HttpResponse(head));
+        }
+        lab.wire.close(&conn, Sender::Client);
+        let records = lab.records_of(&[GATEWAY]);
+        let flow = flows(&records)[0];
+        assert_eq!(names(flow) == "to-gateway" && flow.failure.is_none(), is_delivered, "{head:?}: {records:#?}");
+    }
+}
+
+#[test]
+fn a_stream_that_is_closed_unanswered_may_be_denied() {
+    let cluster = || cluster_with_routes("TCP");
+    for (cluster, closer, expected) in [
+        (cluster().authorization("shop/none"), Sender::Server, "to-gateway|authorization-denied"),
+        (cluster().authorization("shop/none"), Sender::Client, "to-gateway"),
+        (cluster(), Sender::Server, "to-gateway"),
+    ] {
+        let mut lab = Lab::new(cluster);
+        let conn = open(&mut lab, outsider(1), &payloads::OTHER);
+        lab.wire.close(&conn, closer);
+        let records = lab.records_of(&[GATEWAY]);
+        assert_eq!(names(flows(&records)[0]), expected, "{records:#?}");
     }
 }
 
