@@ -69,7 +69,7 @@ pub fn find_ending<'t>(call: &Call, truth: &'t Truth) -> Option<Ending<'t>> {
                 ("direct_response", 500) => reasons.push(NO_UPSTREAM),
                 ("direct_response", 502) => reasons = vec!["no-virtual-host"],
                 // A sidecar may have added TLS. Otherwise the gateway got what the client sent.
-                ("filter_chain_not_found", _) if truth.log[0].role == Gateway => {
+                ("filter_chain_not_found", _) if line.role == Gateway && truth.log[0].role == Gateway => {
                     reasons = vec![if call.send == "tls" { HANDSHAKE } else { WRONG_PROTOCOL }];
                 }
                 _ => {}
