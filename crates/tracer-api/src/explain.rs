@@ -4,7 +4,7 @@ use crate::encode::{add_details, extend_remedy, verdict_text};
 use crate::line::json_line;
 use crate::{
     AllClear, Candidate, Client, Code, Conclusion, Coverage, Evidence, Failure, Fix, Gap, JsonLine, Origin,
-    PatchedVerdict, Plan, Record, Server, Symptom, VERSION,
+    PatchedVerdict, Plan, Record, Server, Step, Symptom, VERSION,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -208,14 +208,6 @@ pub struct CandidatePath {
     pub reply: Option<ProxyReply>,
     /// The steps after those that all candidates have in common.
     pub steps: Vec<Step>,
-}
-
-/// One of Istio's decisions about a call.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Step {
-    pub at: Code,
-    pub says: String,
-    pub because: String,
 }
 
 impl ExplainAnswer {
@@ -478,12 +470,6 @@ impl From<&explain::PossibleOutcome> for CandidatePath {
             reply: is_own.then_some(ProxyReply { status: *status, flag }),
             steps: steps.iter().map(Step::from).collect(),
         }
-    }
-}
-
-impl From<&outcome::Step> for Step {
-    fn from(outcome::Step { at, decision, because }: &outcome::Step) -> Self {
-        Self { at: at.code().into(), says: decision.clone(), because: because.clone() }
     }
 }
 

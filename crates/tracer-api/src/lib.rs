@@ -7,6 +7,7 @@
 mod coverage;
 mod line;
 mod network_policy;
+mod step;
 mod record;
 mod encode;
 mod socket;
@@ -24,7 +25,6 @@ pub use coverage::{AllClear, Conclusion, Coverage, Gap, GuardStatus, Limitation}
 pub use encode::{Origin, PublicCode};
 pub use explain::{
     CallDestination, CallSource, CandidatePath, ExplainAnswer, GatewayHop, Hop, HopAddress, LikelyCase, ProxyReply,
-    Step,
 };
 pub use fix::{
     Advice, CallFix, CallLookup, Calls, ClusterFlags, FailedCall, Fix, FixLimits, FixReport, FixStep, Fixes, ObjectRef,
@@ -46,6 +46,7 @@ pub use socket::{
     Backlog, DaemonVersion, EventCount, ExportStatus, FactsStatus, Hook, IstioVersion, KubernetesEventCounts,
     MemoryUsage, NameQuery, ObserveRequest, PodPlaces, RecordCounts, Refusal, Request, SearchTexts, Status, Versions,
 };
+pub use step::Step;
 pub use why::{Example, ObserveConclusion, Problem, ProblemState, WhyAnswer};
 
 use std::borrow::Cow;

@@ -7,7 +7,7 @@ use crate::mesh::gateway::ObjectField;
 use crate::mesh::gateway::attachment::{check_attachment, is_isolated};
 use crate::mesh::gateway::listener::{ChainFilter, PortListener};
 use crate::mesh::gateway::server::{
-    Server, ServiceTarget, find_controller, find_gateways, find_servers, find_service_targets,
+    AnyServer, ServiceTarget, find_controller, find_gateways, find_servers, find_service_targets,
 };
 use crate::mesh::gateway::virtual_host::{find_gateway_host, list_matches, route_field};
 use crate::mesh::gateway_api::HostRoutes;
@@ -45,7 +45,7 @@ enum Closeness {
     AnyHost,
     /// A server on another port has the host.
     OtherPort,
-    Server,
+    AnyServer,
     /// The port has a route for the host.
     Route,
 }
@@ -77,9 +77,9 @@ pub fn find_entries(index: &Index, host: &str, port: u16, as_of: Ktime) -> Vec<G
         rank > 0
             && routes.iter().any(|routes| routes.is_gateway_api() || routes.gateways.iter().any(|name| *name != "mesh"))
     });
-    let names_host = |server: &Server<'_>| server.hosts().any(|(_, own)| own != "*" && is_subset_of(host, own));
+    let names_host = |server: &AnyServer<'_>| server.hosts().any(|(_, own)| own != "*" && is_subset_of(host, own));
     let is_unselected = index.istio_gateways().any(|gateway| {
-        Server::of_istio(gateway).any(|server| names_host(&server) || has_route && server.has_host(host))
+        AnyServer::of_istio(gateway).any(|server| names_host(&server) || has_route && server.has_host(host))
             && !gateways.iter().any(|pod| gateway.selector.selects(&pod.labels))
     });
     let judge = |pod: &&Arc<Pod>| {
@@ -93,13 +93,13 @@ pub fn find_entries(index: &Index, host: &str, port: u16, as_of: Ktime) -> Vec<G
         });
         let signs = [
             (is_routed, Closeness::Route),
-            (servers.iter().any(|server| server.port() == port && names_host(server)), Closeness::Server),
+            (servers.iter().any(|server| server.port() == port && names_host(server)), Closeness::AnyServer),
             (servers.iter().any(names_host), Closeness::OtherPort),
             (has_route && servers.iter().any(|server| server.has_host(host)), Closeness::AnyHost),
             (is_unselected && target.is_some(), Closeness::Unselected),
         ];
         let closeness = signs.into_iter().find_map(|(applies, closeness)| applies.then_some(closeness))?;
-        let is_called = |server: &&Server<'_>| server.port() == port;
+        let is_called = |server: &&AnyServer<'_>| server.port() == port;
         let server = servers.iter().filter(is_called).max_by_key(|server| server.has_host(host));
         let send = match server {
             Some(server) if server.is_plain_http() => Some("http"),
@@ -130,7 +130,7 @@ pub fn is_gateway_address(index: &Index, to: Endpoint, as_of: Ktime) -> bool {
 /// Returns the hosts that the servers and the routes of Istio's gateways have, without `*`.
 pub fn list_hosts(index: &Index) -> BTreeSet<&str> {
     let of_routes = index.routes_of_gateways().flat_map(|routes| &routes.hosts).map(Name::as_str);
-    let of_servers = Server::all(index).flat_map(Server::hosts).map(|(_, host)| host);
+    let of_servers = AnyServer::all(index).flat_map(AnyServer::hosts).map(|(_, host)| host);
     of_servers.chain(of_routes).filter(|host| *host != "*").collect()
 }
 
@@ -148,7 +148,7 @@ pub fn find_foreign_entries(index: &Index, host: &str) -> Vec<(ObjectField, Opti
         .collect();
     let is_foreign = |gateway: &&crate::mesh::facts::Gateway| {
         !matches!(find_controller(index, gateway), Some(name) if name.starts_with("istio.io/"))
-            && Server::of_api(gateway).any(|server| {
+            && AnyServer::of_api(gateway).any(|server| {
                 server.hosts().any(|(_, own)| matches(own) && (own != "*" || routed.contains(&gateway.key)))
             })
     };
@@ -205,7 +205,7 @@ pub fn find_route_calls(index: &Index, as_of: Ktime) -> Vec<RouteCall> {
 /// A server, and the address at which its clients call it.
 struct ServerDoor<'a> {
     scope: ProxyScope<'a>,
-    server: Server<'a>,
+    server: AnyServer<'a>,
     to: Endpoint,
 }
 

@@ -11,7 +11,7 @@ use crate::mesh::facts::{
     RouteDestination, StringMatch, VirtualService,
 };
 use crate::mesh::gateway::attachment::{find_forbidden_backend, find_source, names_server, resolve_gateway_name};
-use crate::mesh::gateway::server::Server;
+use crate::mesh::gateway::server::AnyServer;
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::hosts::is_subset_of;
 use crate::mesh::index::Index;
@@ -89,7 +89,7 @@ impl<'a> Editor<'_, 'a> {
         let (index, (kind, gateway)) = (self.context.index, self.gateway);
         let exists = |key: &ObjectKey| index.istio_gateway(key).is_some() || index.gateway(key).is_some();
         let host = self.find_host()?;
-        let mut own = Server::all(index).filter(|server| server.gateway() == self.gateway);
+        let mut own = AnyServer::all(index).filter(|server| server.gateway() == self.gateway);
         let names_host = own.any(|server| server.hosts().any(|(_, own)| own.eq_ignore_ascii_case(&host)));
         let is_meant = |key: &ObjectKey| !exists(key) && (key.name == gateway.name || names_host);
         let mut fact = self.current_routes()?;
@@ -240,10 +240,10 @@ impl<'a> Editor<'_, 'a> {
     ) -> Option<GatewayEdit> {
         let (index, asked) = (self.context.index, self.find_host()?);
         let (mut published, mut hosts, mut count) = (BTreeSet::new(), BTreeSet::new(), 0);
-        let all: Vec<_> = Server::all(index).collect();
+        let all: Vec<_> = AnyServer::all(index).collect();
         for routes in concerned {
             let parents = find_source(index, routes).map(|(_, route)| &route.gateways);
-            let is_named = |server: &&Server<'_>| {
+            let is_named = |server: &&AnyServer<'_>| {
                 server.gateway() == self.gateway && std::ptr::eq(*routes, self.routes)
                     || parents.map_or_else(
                         || names_server(&routes.gateways, &routes.key.namespace, **server),

@@ -18,9 +18,9 @@ use crate::gap::GapKind;
 use crate::mesh::facts::{Pod, ServerTlsMode};
 use crate::mesh::gateway::ObjectField;
 use crate::mesh::gateway::certificate::{Certificate, certificate_field, check_certificate};
-use crate::mesh::gateway::diagnosis::{self, Diagnosis};
+use crate::mesh::gateway::diagnosis::{self, GatewayFault};
 use crate::mesh::gateway::listener::{ChainFilter, FilterChain, PortListener};
-use crate::mesh::gateway::server::Server;
+use crate::mesh::gateway::server::AnyServer;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::request::RequestHead;
 use crate::mesh::xds::client_tls::HopEncryption;
@@ -130,7 +130,7 @@ impl<'a> GatewayProxy<'_, 'a> {
         let (scope, listener, port) = (&self.scope, &self.listener, self.address.port);
         let host = self.arrived.sends.host().map(normalize_host);
         let name = self.server_name.as_deref().or(host.as_deref());
-        let refuse = |reason, what: &str, diagnosis: Diagnosis, out: &mut Outcomes| {
+        let refuse = |reason, what: &str, diagnosis: GatewayFault, out: &mut Outcomes| {
             self.run::<T>(None, self.arrived.sends.clone(), out, |onward, path, out| {
                 self.end_by_diagnosis(onward, path, (reason, None), what, diagnosis, out);
             });
@@ -141,7 +141,7 @@ impl<'a> GatewayProxy<'_, 'a> {
         }
         if let Some((first, second)) = listener.find_overlap() {
             let detail = format!("its filter chain takes the same connections as that of {}", first.field("", ""));
-            let diagnosis = Diagnosis::new(Cause::ServerRefused, second.hosts_field(), detail);
+            let diagnosis = GatewayFault::new(Cause::ServerRefused, second.hosts_field(), detail);
             return refuse(Reason::GatewayNotListening, "Envoy refuses the listener", diagnosis, out);
         }
         let is_name_unknown = self.encryption == HopEncryption::AsSent
@@ -198,7 +198,7 @@ impl<'a> GatewayProxy<'_, 'a> {
             );
         }
         let fail = |cause, field: ObjectField, detail: &str, out: &mut Outcomes| {
-            let diagnosis = Diagnosis::new(cause, field, detail.to_owned());
+            let diagnosis = GatewayFault::new(cause, field, detail.to_owned());
             self.run::<T>(Some(server), sends.clone(), out, |onward, path, out| {
                 self.end_by_diagnosis(
                     onward,
@@ -297,7 +297,7 @@ impl<'a> GatewayProxy<'_, 'a> {
         }
     }
 
-    fn refuse_protocol<T: Trace>(&self, server: Server<'a>, what: &str, status: Option<u16>, out: &mut Outcomes) {
+    fn refuse_protocol<T: Trace>(&self, server: AnyServer<'a>, what: &str, status: Option<u16>, out: &mut Outcomes) {
         self.run::<T>(Some(server), self.arrived.sends.clone(), out, |onward, mut path, out| {
             path.source.caveats.extend(doubts::doubt_load_balancer(self.client, self.has_tls()));
             let end = SourceEnd::new(Reason::GatewayWrongProtocol, status.map(|_| Cause::NotHttp), status);
@@ -313,7 +313,7 @@ impl<'a> GatewayProxy<'_, 'a> {
     /// Runs `simulate` with the gateway's own call, which sends `sends`.
     fn run<T: Trace>(
         &self,
-        server: Option<Server<'a>>,
+        server: Option<AnyServer<'a>>,
         sends: ClientBytes,
         out: &mut Outcomes,
         simulate: impl for<'o> FnOnce(&CallContext<'o>, GatewayPath<'o, T>, &mut Outcomes),
@@ -358,7 +358,7 @@ impl<'a> GatewayProxy<'_, 'a> {
             sends: call.sends.clone(),
             detail: None,
             server: server.map(|server| server.field("", "")),
-            tls: server.and_then(Server::tls_mode),
+            tls: server.and_then(AnyServer::tls_mode),
             route: None,
             decided_by: None,
             hop: None,
@@ -368,7 +368,7 @@ impl<'a> GatewayProxy<'_, 'a> {
     }
 
     /// Returns the request with the headers that a gateway sets before it routes (`use_remote_address`).
-    fn add_forwarded_headers(&self, server: Option<Server<'a>>) -> Option<Arc<RequestHead>> {
+    fn add_forwarded_headers(&self, server: Option<AnyServer<'a>>) -> Option<Arc<RequestHead>> {
         let head = self.client.call.request.as_ref()?;
         let Some(server) = server.filter(|server| server.reads_http()) else { return Some(Arc::clone(head)) };
         let client = access::find_source_ip(self.client, self.address.ip).unwrap_or(OUTSIDE_CLIENT);
@@ -400,7 +400,7 @@ impl<'a> GatewayProxy<'_, 'a> {
         mut path: GatewayPath<'o, T>,
         (reason, status): (Reason, Option<u16>),
         what: &str,
-        Diagnosis { cause, field, detail, server, route }: Diagnosis,
+        GatewayFault { cause, field, detail, server, route }: GatewayFault,
         out: &mut Outcomes,
     ) {
         let because = || field.as_ref().map_or_else(|| detail.clone(), |field| format!("{field}: {detail}"));

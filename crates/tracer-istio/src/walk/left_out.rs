@@ -11,7 +11,7 @@ use crate::mesh::facts::{
     Enrolment, FieldScope, Kind, ObjectKey, Pod, PolicyDirection, TrafficPolicy, UnsimulatedField,
 };
 use crate::mesh::gateway::find_gateway_policies;
-use crate::mesh::gateway::server::{Server, ServiceTarget};
+use crate::mesh::gateway::server::{AnyServer, ServiceTarget};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::index::AddressOwner;
 use crate::mesh::peer_authentication::MtlsModeSource;
@@ -91,7 +91,7 @@ pub(super) fn add_waypoint_caveats<'a, T>(
 pub(super) fn add_gateway_caveats<'a, T>(
     context: &CallContext<'a>,
     path: &mut SourcePath<'a, T>,
-    servers: &[Server<'_>],
+    servers: &[AnyServer<'_>],
     targets: &[ServiceTarget<'_>],
 ) {
     collect(context, path, |parts| {

@@ -4,9 +4,10 @@
 //! own connection to an endpoint. The second part is simulated as a call whose source is the waypoint's pod. So the
 //! destination sees the identity and the address of the waypoint. `join_parts` makes one outcome of both parts.
 
-use super::access::{self, AccessCheck, Refusal};
+mod policies;
+
+use super::access::Refusal;
 use super::context::{CallContext, ChosenCluster, HopEndpoint, SourceCapture, SourcePath, Trace, VisibleTarget};
-use super::first_bytes::sni_of;
 use super::hop::{self, SourceEnd};
 use super::outcome::{
     ArrivalEnd, Call, CallSource, Caveat, ClientBytes, Component, DestinationArrival, ExpectedPath, Hop, HopBytes,
@@ -14,14 +15,12 @@ use super::outcome::{
 };
 use super::{ambient, caveats, left_out, mismatch, network_policy, source};
 use crate::gap::GapKind;
-use crate::mesh::authorization::{self, AccessDoubt, AccessRequest, HttpAccess};
 use crate::mesh::facts::{ClientTlsMode, ObjectKey, Pod, RouteDestination};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::index::AddressOwner;
-use crate::mesh::protocol::{ListenerProtocol, Protocol};
+use crate::mesh::protocol::ListenerProtocol;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::{RegistryPort, RegistryService, ServiceRegistry};
-use crate::mesh::request_authentication::{self, TokenCheck};
 use crate::mesh::waypoint::{self, Waypoint, WaypointScope, WaypointState};
 use crate::mesh::xds::client_tls::HopEncryption;
 use crate::mesh::xds::cluster::{ClusterEndpoints, OutboundCluster};
@@ -353,71 +352,6 @@ impl<'a> WaypointProxy<'_, 'a> {
             (None, Some((service, port))) => return self.route_connection(path, service, port, out),
         };
         hop::end_at_source(self.onward, path, end, out);
-    }
-
-    /// Evaluates the waypoint's policies. They see the identity of the client, and the address that the client called.
-    /// So a condition on the port means the Service's port, and not the target port.
-    fn check_access<T>(&self, path: &SourcePath<'a, T>, port: Option<&RegistryPort>) -> AccessCheck<'a> {
-        let (client, scope) = (self.client, &self.scope);
-        let (index, mesh) = (client.index, scope.proxy.mesh);
-        let service = self.service.map(AsRef::as_ref);
-        let namespaces = scope.policy_namespaces(service);
-        let policies = namespaces.iter().flat_map(|namespace| index.authorization_policies(namespace));
-        let policies =
-            policies.filter(|policy| !policy.dry_run && scope.is_target(&policy.key, &policy.targets, service));
-        let policies: Vec<_> = policies.map(AsRef::as_ref).collect();
-        let rules = namespaces.iter().flat_map(|namespace| index.request_authentications(namespace));
-        let mut rules = rules.map(AsRef::as_ref).filter(|rule| scope.is_target(&rule.key, &rule.targets, service));
-        let head = client.call.request.as_deref();
-        let (token, http) = match (path.decisions.took_http_chain, head) {
-            (false, _) => (TokenCheck::None, None),
-            (true, Some(head)) => {
-                let token = request_authentication::check_tokens(rules, head);
-                let release = scope.proxy.release();
-                (
-                    token,
-                    Some(HttpAccess {
-                        authority: path.sends.host(),
-                        head: Some(head),
-                        kept_method: None,
-                        token,
-                        release,
-                    }),
-                )
-            }
-            (true, None) if client.call.circumstances.any_request => {
-                let with_rules = rules.find(|rule| !rule.rules.is_empty());
-                let token = with_rules.map_or(TokenCheck::None, |rule| TokenCheck::Unknown(&rule.key));
-                let release = scope.proxy.release();
-                (
-                    token,
-                    Some(HttpAccess { authority: path.sends.host(), head: None, kept_method: None, token, release }),
-                )
-            }
-            // For an observed flow, only the Host of the request is known. Without the method, path and other headers,
-            // the policies cannot be evaluated, so each of them becomes a caveat.
-            (true, None) => {
-                return AccessCheck {
-                    doubts: policies.iter().map(|policy| (&policy.key, AccessDoubt::NotEvaluated)).collect(),
-                    unknown_token: rules.next().map(|rule| &rule.key),
-                    ..AccessCheck::default()
-                };
-            }
-        };
-        let reads_server_name = port.is_some_and(|port| port.protocol == Protocol::Tls);
-        let request = AccessRequest {
-            peer: access::find_peer(client, HopEncryption::Hbone),
-            source: access::find_source_ip(client, client.to.ip),
-            source_ranges: Vec::new(),
-            at_waypoint: true,
-            destination: client.to,
-            sni: sni_of(&path.sends).filter(|_| reads_server_name).unwrap_or_default(),
-            http,
-        };
-        let allows_several = scope.proxy.control_plane().allows_several_providers;
-        let custom = authorization::check_custom(index, mesh, &policies, &request, allows_several);
-        let decision = authorization::check_access(mesh, &policies, &request);
-        access::combine(custom, token, decision, path.sends == ClientBytes::Nothing)
     }
 
     /// W3: follows every route that a request to a Service may take. The called address selects the Service, whatever

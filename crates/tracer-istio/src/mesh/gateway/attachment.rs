@@ -1,6 +1,6 @@
 //! Which routes attach to a server, and which backends they may use.
 
-use super::server::Server;
+use super::server::AnyServer;
 use crate::mesh::facts::{
     BackendHost, GatewayListener, GatewayRoute, Kind, Labels, ObjectKey, RouteDestination, RouteNamespaces, Timestamp,
 };
@@ -32,7 +32,7 @@ pub(crate) enum Detachment {
 /// `referenceAllowed`).
 pub(crate) fn check_attachment(
     scope: &ProxyScope<'_>,
-    server: Server<'_>,
+    server: AnyServer<'_>,
     routes: &HostRoutes,
 ) -> Result<(), Detachment> {
     let namespace = &routes.key.namespace;
@@ -95,7 +95,7 @@ pub(crate) fn list_named_gateways(index: &Index, routes: &HostRoutes) -> BTreeSe
 }
 
 /// Returns whether a list of `gateways` in this namespace names the Gateway of a server.
-pub(crate) fn names_server(gateways: &[Name], namespace: &str, server: Server<'_>) -> bool {
+pub(crate) fn names_server(gateways: &[Name], namespace: &str, server: AnyServer<'_>) -> bool {
     let key = server.gateway().1;
     let names = gateways.iter().filter(|name| **name != "mesh").map(|name| resolve_gateway_name(name, namespace));
     names.filter(|(namespace, _)| **namespace == *key.namespace).any(|(_, name)| match server.as_listener() {
@@ -109,7 +109,7 @@ pub(crate) fn names_server(gateways: &[Name], namespace: &str, server: Server<'_
 }
 
 /// Returns whether a listener takes a kind of route (`GenerateGatewaySupportedKinds`).
-fn takes_kind(server: Server<'_>, listener: &GatewayListener, kind: Kind) -> bool {
+fn takes_kind(server: AnyServer<'_>, listener: &GatewayListener, kind: Kind) -> bool {
     let is_supported = match (&*listener.protocol, kind) {
         ("HTTP" | "HTTPS", Kind::HTTPRoute | Kind::GRPCRoute) | ("TCP", Kind::TCPRoute) | ("TLS", Kind::TLSRoute) => {
             true
@@ -120,7 +120,7 @@ fn takes_kind(server: Server<'_>, listener: &GatewayListener, kind: Kind) -> boo
     is_supported && listener.kinds.as_ref().is_none_or(|kinds| kinds.contains(&kind))
 }
 
-fn takes_namespace(index: &Index, server: Server<'_>, listener: &GatewayListener, namespace: &Name) -> bool {
+fn takes_namespace(index: &Index, server: AnyServer<'_>, listener: &GatewayListener, namespace: &Name) -> bool {
     match &listener.namespaces {
         RouteNamespaces::Same => server.gateway().1.namespace == *namespace,
         RouteNamespaces::All => true,
@@ -135,8 +135,8 @@ fn takes_namespace(index: &Index, server: Server<'_>, listener: &GatewayListener
 }
 
 /// Returns whether another listener of the same port claims a host of a route (`hostnameAllowedByIsolation`).
-pub(crate) fn is_isolated(server: Server<'_>, route_host: &str) -> bool {
-    let (Server::Api(gateway, _), Some(own)) = (server, server.as_listener()) else { return false };
+pub(crate) fn is_isolated(server: AnyServer<'_>, route_host: &str) -> bool {
+    let (AnyServer::Api(gateway, _), Some(own)) = (server, server.as_listener()) else { return false };
     let hostname = own.hostname.as_deref().unwrap_or_default();
     let others = gateway.listeners.iter().filter(|other| other.port == own.port && other.protocol == own.protocol);
     let mut claimed = others.filter_map(|other| other.hostname.as_deref());
@@ -146,7 +146,7 @@ pub(crate) fn is_isolated(server: Server<'_>, route_host: &str) -> bool {
 
 /// Returns whether a host of the routes overlaps a host that the server offers to their namespace
 /// (`pickMatchingGatewayHosts`).
-pub(crate) fn shares_host(server: Server<'_>, routes: &HostRoutes) -> bool {
+pub(crate) fn shares_host(server: AnyServer<'_>, routes: &HostRoutes) -> bool {
     let mut offered = server.hosts().filter(|(namespace, _)| namespace.is_none_or(|own| *own == *routes.key.namespace));
     offered.any(|(_, host)| routes.hosts.iter().any(|own| hosts_overlap(own, host)))
 }

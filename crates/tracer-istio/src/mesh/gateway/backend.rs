@@ -1,8 +1,8 @@
 //! The object and the field that explain why a gateway has no cluster or no address for the destination of a route.
 
 use super::ObjectField;
-use super::diagnosis::Diagnosis;
-use super::server::Server;
+use super::diagnosis::GatewayFault;
+use super::server::AnyServer;
 use crate::mesh::destination_rule::MergedDestinationRule;
 use crate::mesh::facts::{DestinationRule, Kind, RouteDestination};
 use crate::mesh::gateway_api::HostRoutes;
@@ -19,9 +19,9 @@ pub(crate) fn explain_missing_cluster(
     scope: &ProxyScope<'_>,
     routes: &HostRoutes,
     destination: &RouteDestination,
-    server: Server<'_>,
+    server: AnyServer<'_>,
     field: ObjectField,
-) -> Diagnosis {
+) -> GatewayFault {
     let (index, own) = (scope.index, &scope.proxy.key.namespace);
     let host = index.domain().resolve_short_name(&destination.host, &routes.key.namespace);
     let (field, detail) = match (scope.find_route_target(&host), index.services_by_host().for_host(&host).first()) {
@@ -45,7 +45,7 @@ pub(crate) fn explain_missing_cluster(
             }
         }
     };
-    Diagnosis::new(Cause::BackendMissing, field, detail)
+    GatewayFault::new(Cause::BackendMissing, field, detail)
 }
 
 fn export_field(service: &RegistryService) -> ObjectField {
@@ -103,7 +103,10 @@ fn explain_missing_subset(
 
 /// Explains why a cluster can never have an address. A gateway's client has called the gateway itself, so there is no
 /// original destination to connect to (`convertResolution`).
-pub(crate) fn explain_missing_address<'a>(scope: &ProxyScope<'a>, cluster: &OutboundCluster<'a>) -> Option<Diagnosis> {
+pub(crate) fn explain_missing_address<'a>(
+    scope: &ProxyScope<'a>,
+    cluster: &OutboundCluster<'a>,
+) -> Option<GatewayFault> {
     let service = cluster.service;
     let has_no_endpoints = || {
         let endpoints = cluster.endpoints(scope, Endpoint::new(Ipv4Addr::UNSPECIFIED.into(), 0));
@@ -123,5 +126,5 @@ pub(crate) fn explain_missing_address<'a>(scope: &ProxyScope<'a>, cluster: &Outb
     };
     let detail =
         format!("{detail} needs the address that the client called, and at a gateway that is the gateway's own");
-    Some(Diagnosis::new(Cause::EgressWithoutAddress, field, detail))
+    Some(GatewayFault::new(Cause::EgressWithoutAddress, field, detail))
 }

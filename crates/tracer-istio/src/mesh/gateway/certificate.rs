@@ -3,7 +3,7 @@
 
 use super::ObjectField;
 use super::attachment::is_granted;
-use super::server::{Server, find_gateways, find_servers, find_service_targets};
+use super::server::{AnyServer, find_gateways, find_servers, find_service_targets};
 use crate::mesh::facts::{Kind, ListenerStatus, ObjectKey, Pod};
 use crate::mesh::index::Index;
 use crate::mesh::proxy_scope::ProxyScope;
@@ -23,11 +23,11 @@ pub(crate) enum Certificate {
 }
 
 /// Returns the field that names the Secrets of a server.
-pub(crate) fn certificate_field(server: Server<'_>) -> ObjectField {
+pub(crate) fn certificate_field(server: AnyServer<'_>) -> ObjectField {
     server.field(".tls.credentialName", ".tls.certificateRefs")
 }
 
-pub(crate) fn check_certificate(scope: &ProxyScope<'_>, server: Server<'_>) -> Certificate {
+pub(crate) fn check_certificate(scope: &ProxyScope<'_>, server: AnyServer<'_>) -> Certificate {
     if !server.ends_tls() {
         return Certificate::Present;
     }
@@ -68,7 +68,7 @@ pub(crate) fn list_certificates(index: &Index, as_of: Ktime) -> Vec<(ObjectField
 }
 
 /// Returns the Secrets of a server of Istio's Gateway. The gateway looks for them beside its pod, not beside the Gateway.
-fn list_credentials(pod: &Pod, server: Server<'_>) -> impl Iterator<Item = ObjectKey> {
+fn list_credentials(pod: &Pod, server: AnyServer<'_>) -> impl Iterator<Item = ObjectKey> {
     let names = server.as_istio().and_then(|own| own.tls.as_ref()).into_iter().flat_map(|tls| &tls.credentials);
     names
         .filter(|name| !name.contains('/'))

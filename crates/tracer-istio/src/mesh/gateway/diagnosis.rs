@@ -3,7 +3,7 @@
 use super::attachment::{Detachment, check_attachment, find_source, resolve_gateway_name};
 use super::certificate::certificate_field;
 use super::listener::{ChainFilter, Omission, PortListener};
-use super::server::{Server, rank_host};
+use super::server::{AnyServer, rank_host};
 use super::virtual_host::find_gateway_host;
 use super::{ObjectField, RouteSummary};
 use crate::mesh::facts::Kind;
@@ -16,7 +16,7 @@ const MAX_LISTED: usize = 4;
 
 /// Why a gateway ends a call.
 #[derive(Clone, Debug)]
-pub(crate) struct Diagnosis {
+pub(crate) struct GatewayFault {
     pub(crate) cause: Cause,
     pub(crate) field: Option<ObjectField>,
     /// What is wrong with the field.
@@ -27,12 +27,12 @@ pub(crate) struct Diagnosis {
     pub(crate) route: Option<RouteSummary>,
 }
 
-impl Diagnosis {
+impl GatewayFault {
     pub(crate) fn new(cause: Cause, field: impl Into<Option<ObjectField>>, detail: String) -> Self {
         Self { cause, field: field.into(), detail, server: None, route: None }
     }
 
-    fn at(self, server: Server<'_>) -> Self {
+    fn at(self, server: AnyServer<'_>) -> Self {
         Self { server: Some(server.field("", "")), ..self }
     }
 }
@@ -43,23 +43,23 @@ pub(crate) fn explain_closed_port<'a>(
     listener: &PortListener<'a>,
     port: u16,
     name: Option<&str>,
-) -> Diagnosis {
+) -> GatewayFault {
     let skipped = listener.skipped.iter().min_by_key(|(server, _)| !name.is_some_and(|name| server.has_host(name)));
     if let Some((server, omission)) = skipped {
         return explain_omission(scope, *server, omission, name);
     }
     // A server that names the host on another port is closer to the user's intent than a stranger with `*`.
-    let names_host = |server: &&Server<'a>| rank_server(**server, name).is_some_and(|rank| rank > 0);
+    let names_host = |server: &&AnyServer<'a>| rank_server(**server, name).is_some_and(|rank| rank > 0);
     let own = listener.others.iter().find(names_host);
     let stranger = find_unselected(scope, listener, port, name).filter(|_| own.is_none());
     stranger.unwrap_or_else(|| {
         let Some(server) = own.or(listener.others.first()) else {
             let detail = format!("no Gateway selects Pod {}", scope.proxy.key);
-            return Diagnosis::new(Cause::GatewaySelectsNoPod, None, detail);
+            return GatewayFault::new(Cause::GatewaySelectsNoPod, None, detail);
         };
         let ports = listener.others.iter().flat_map(|server| server.target_ports(scope.index, &listener.targets));
         let detail = format!("no server leads to port {port} of the pod, only to {}", list(ports));
-        Diagnosis::new(Cause::PortWithoutServer, server.field(".port.number", ".port"), detail)
+        GatewayFault::new(Cause::PortWithoutServer, server.field(".port.number", ".port"), detail)
     })
 }
 
@@ -69,19 +69,19 @@ pub(crate) fn explain_missing_chain<'a>(
     listener: &PortListener<'a>,
     port: u16,
     name: Option<&str>,
-) -> Diagnosis {
+) -> GatewayFault {
     let served = || list(listener.chains.iter().flat_map(|chain| &chain.names));
     let first = listener.chains.first().map(|chain| chain.server.hosts_field());
     let Some(name) = name else {
         let detail = format!("the client sends no server name, and the gateway needs one of {}", served());
-        return Diagnosis::new(Cause::ServerNameMissing, first, detail);
+        return GatewayFault::new(Cause::ServerNameMissing, first, detail);
     };
     let mut forwarding = listener.chains.iter().map(|chain| chain.server).filter(|server| server.has_host(name));
     let own =
         find_skipped(scope, listener, name).or_else(|| Some(explain_missing_route(scope, &[forwarding.next()?], name)));
     own.or_else(|| find_unselected(scope, listener, port, Some(name))).unwrap_or_else(|| {
         let detail = format!("the port takes only the server names {}", served());
-        Diagnosis::new(Cause::ServerNameUnknown, first, detail)
+        GatewayFault::new(Cause::ServerNameUnknown, first, detail)
     })
 }
 
@@ -89,9 +89,9 @@ pub(crate) fn explain_missing_chain<'a>(
 pub(crate) fn explain_missing_host<'a>(
     scope: &ProxyScope<'a>,
     listener: &PortListener<'a>,
-    servers: &[Server<'a>],
+    servers: &[AnyServer<'a>],
     (port, host): (u16, &str),
-) -> Diagnosis {
+) -> GatewayFault {
     let first = servers[0];
     if let Some(other) = listener.choose_chain(Some(host)).filter(|other| !other.server.is_same(first))
         && let ChainFilter::Http(others) = &other.filter
@@ -100,15 +100,15 @@ pub(crate) fn explain_missing_host<'a>(
     {
         let detail =
             format!("the connection's server name chose this server, but {} has the Host", other.server.field("", ""));
-        return Diagnosis::new(Cause::ConnectionReused, first.hosts_field(), detail);
+        return GatewayFault::new(Cause::ConnectionReused, first.hosts_field(), detail);
     }
     let matching: Vec<_> = servers.iter().copied().filter(|server| server.has_host(host)).collect();
     let missing_route = (!matching.is_empty()).then(|| explain_missing_route(scope, &matching, host));
     // A skipped or unselected server is at fault if it is the one that the host's routes name.
     let names_host = matching.iter().any(|server| rank_server(*server, Some(host)).is_some_and(|rank| rank > 0));
     let other = || find_skipped(scope, listener, host).or_else(|| find_unselected(scope, listener, port, Some(host)));
-    let is_weak = |own: &Diagnosis| !names_host && matches!(own.cause, Cause::RouteMissing | Cause::RouteNotBound);
-    let has_routes = |server: Server<'a>| find_gateway_host(scope, &[server], host).is_some();
+    let is_weak = |own: &GatewayFault| !names_host && matches!(own.cause, Cause::RouteMissing | Cause::RouteNotBound);
+    let has_routes = |server: AnyServer<'a>| find_gateway_host(scope, &[server], host).is_some();
     if let Some((server, omission)) =
         listener.skipped.iter().find(|(server, _)| server.has_host(host) && has_routes(*server))
     {
@@ -119,28 +119,32 @@ pub(crate) fn explain_missing_host<'a>(
         Some(own) => own,
         None => other().unwrap_or_else(|| {
             let served = list(servers.iter().flat_map(|server| server.hosts()).map(|(_, host)| host));
-            Diagnosis::new(Cause::HostNotServed, first.hosts_field(), format!("this port has only the hosts {served}"))
+            GatewayFault::new(
+                Cause::HostNotServed,
+                first.hosts_field(),
+                format!("this port has only the hosts {served}"),
+            )
         }),
     }
 }
 
-fn rank_server(server: Server<'_>, name: Option<&str>) -> Option<usize> {
+fn rank_server(server: AnyServer<'_>, name: Option<&str>) -> Option<usize> {
     server.hosts().filter_map(|(_, host)| rank_host(host, name?)).max()
 }
 
-fn find_skipped<'a>(scope: &ProxyScope<'a>, listener: &PortListener<'a>, name: &str) -> Option<Diagnosis> {
+fn find_skipped<'a>(scope: &ProxyScope<'a>, listener: &PortListener<'a>, name: &str) -> Option<GatewayFault> {
     let (server, omission) = listener.skipped.iter().find(|(server, _)| server.has_host(name))?;
     Some(explain_omission(scope, *server, omission, Some(name)))
 }
 
 fn explain_omission<'a>(
     scope: &ProxyScope<'a>,
-    server: Server<'a>,
+    server: AnyServer<'a>,
     omission: &Omission<'a>,
     name: Option<&str>,
-) -> Diagnosis {
+) -> GatewayFault {
     let earlier =
-        |other: &Server<'_>, what: &str| format!("istiod skips it, because {} has {what}", other.field("", ""));
+        |other: &AnyServer<'_>, what: &str| format!("istiod skips it, because {} has {what}", other.field("", ""));
     let (field, detail) = match omission {
         Omission::ProtocolOf(other) => {
             (server.field(".port.protocol", ".protocol"), earlier(other, &format!("this port as {}", other.protocol())))
@@ -158,7 +162,7 @@ fn explain_omission<'a>(
         ),
         Omission::Bind => (server.field(".bind", ""), "the server listens only on another address".to_owned()),
         Omission::Certificate(why) => {
-            return Diagnosis::new(Cause::CertificateMissing, certificate_field(server), why.clone()).at(server);
+            return GatewayFault::new(Cause::CertificateMissing, certificate_field(server), why.clone()).at(server);
         }
         Omission::NoRoute => {
             let own = name.or(server.hosts().next().map(|(_, host)| host)).unwrap_or("*");
@@ -167,10 +171,10 @@ fn explain_omission<'a>(
                 return diagnosis;
             }
             let detail = "no tcp or tls route attaches to it, so it has no filter chain".to_owned();
-            return Diagnosis::new(Cause::ServerWithoutRoute, server.field("", ""), detail).at(server);
+            return GatewayFault::new(Cause::ServerWithoutRoute, server.field("", ""), detail).at(server);
         }
     };
-    Diagnosis::new(Cause::ServerRefused, field, detail).at(server)
+    GatewayFault::new(Cause::ServerRefused, field, detail).at(server)
 }
 
 /// Finds a Gateway that has the name and the port, but selects no pod at all.
@@ -179,15 +183,15 @@ fn find_unselected<'a>(
     listener: &PortListener<'a>,
     port: u16,
     name: Option<&str>,
-) -> Option<Diagnosis> {
+) -> Option<GatewayFault> {
     let index = scope.index;
     let is_called =
         |number| number == port || listener.targets.iter().any(|own| own.port == number && own.target == port);
     let candidates = index.istio_gateways().filter(|gateway| !gateway.selector.selects(&scope.proxy.labels));
-    let servers = candidates.flat_map(Server::of_istio).filter(|server| is_called(server.port()));
+    let servers = candidates.flat_map(AnyServer::of_istio).filter(|server| is_called(server.port()));
     let mut servers: Vec<_> = servers.filter(|server| name.is_none_or(|name| server.has_host(name))).collect();
     // A server with `*` has every name, so it is meant only if the name's routes say so, or if no other server exists.
-    let is_named_by_routes = |server: &Server<'a>, name: &str| {
+    let is_named_by_routes = |server: &AnyServer<'a>, name: &str| {
         let mut routes = index.routes_for_gateway_host(name).flat_map(|(_, routes)| routes.iter());
         let key = server.gateway().1;
         routes.any(|routes| list_gateways(scope, routes).contains(&(&key.namespace, &key.name)))
@@ -198,7 +202,7 @@ fn find_unselected<'a>(
     });
     servers.sort_by_key(|server| (std::cmp::Reverse(rank_server(*server, name)), server.gateway().1));
     servers.into_iter().take(MAX_LISTED).find_map(|server| {
-        let Server::Istio(gateway, _) = server else { return None };
+        let AnyServer::Istio(gateway, _) = server else { return None };
         if index.gateway_pods().any(|pod| gateway.selector.selects(&pod.labels)) {
             return None;
         }
@@ -208,12 +212,15 @@ fn find_unselected<'a>(
             None => Some(format!("{key}={value}, but the pod lacks this label")),
         });
         let field = ObjectField::new(Kind::IstioGateway, &gateway.key, "spec.selector");
-        Some(Diagnosis::new(Cause::GatewaySelectsNoPod, field, format!("it selects {}", list(differences))).at(server))
+        Some(
+            GatewayFault::new(Cause::GatewaySelectsNoPod, field, format!("it selects {}", list(differences)))
+                .at(server),
+        )
     })
 }
 
 /// Explains why no route for a host attaches to one of these servers, which all have the host.
-fn explain_missing_route<'a>(scope: &ProxyScope<'a>, servers: &[Server<'a>], host: &str) -> Diagnosis {
+fn explain_missing_route<'a>(scope: &ProxyScope<'a>, servers: &[AnyServer<'a>], host: &str) -> GatewayFault {
     let for_host = scope.index.routes_for_gateway_host(host);
     let candidates = for_host.flat_map(|(rank, routes)| routes.iter().map(move |routes| (rank, &**routes)));
     let pairs = candidates.flat_map(|(rank, routes)| servers.iter().map(move |server| (rank, routes, *server)));
@@ -238,7 +245,7 @@ fn explain_missing_route<'a>(scope: &ProxyScope<'a>, servers: &[Server<'a>], hos
         let kinds =
             if servers[0].as_listener().is_some() { "no route of the Gateway API" } else { "no VirtualService" };
         let detail = format!("the server has this host, but {kinds} has it");
-        return Diagnosis::new(Cause::RouteMissing, servers[0].hosts_field(), detail).at(servers[0]);
+        return GatewayFault::new(Cause::RouteMissing, servers[0].hosts_field(), detail).at(servers[0]);
     };
     explain_detachment(scope, routes, server, detachment).at(server)
 }
@@ -253,7 +260,7 @@ fn list_gateways<'r>(scope: &ProxyScope<'r>, routes: &'r HostRoutes) -> Vec<(&'r
 }
 
 /// Returns whether routes name a Gateway with the name of the server's, in any namespace.
-fn names_namesake<'r>(scope: &ProxyScope<'r>, routes: &'r HostRoutes, server: Server<'_>) -> bool {
+fn names_namesake<'r>(scope: &ProxyScope<'r>, routes: &'r HostRoutes, server: AnyServer<'_>) -> bool {
     list_gateways(scope, routes).iter().any(|(_, name)| **name == *server.gateway().1.name)
 }
 
@@ -261,9 +268,9 @@ fn names_namesake<'r>(scope: &ProxyScope<'r>, routes: &'r HostRoutes, server: Se
 pub(crate) fn explain_detachment<'a>(
     scope: &ProxyScope<'a>,
     routes: &'a HostRoutes,
-    server: Server<'a>,
+    server: AnyServer<'a>,
     detachment: Option<Detachment>,
-) -> Diagnosis {
+) -> GatewayFault {
     let ((kind, key), gateway) = (routes.object(), server.gateway().1);
     let own = |path: &str| ObjectField::new(kind, key, path);
     let (cause, field, detail) = match detachment {
@@ -328,7 +335,10 @@ pub(crate) fn explain_detachment<'a>(
             (Cause::RouteNotBound, own(list), detail)
         }
     };
-    Diagnosis { route: Some(RouteSummary::new(scope.index, routes, None)), ..Diagnosis::new(cause, field, detail) }
+    GatewayFault {
+        route: Some(RouteSummary::new(scope.index, routes, None)),
+        ..GatewayFault::new(cause, field, detail)
+    }
 }
 
 /// Joins the first different items.

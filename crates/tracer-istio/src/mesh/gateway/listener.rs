@@ -4,7 +4,7 @@
 use super::ObjectField;
 use super::attachment::{check_attachment, names_server, rank_routes, shares_host};
 use super::certificate::{Certificate, check_certificate};
-use super::server::{Server, ServerHost, ServiceTarget, find_servers, find_service_targets, rank_host};
+use super::server::{AnyServer, ServerHost, ServiceTarget, find_servers, find_service_targets, rank_host};
 use crate::mesh::facts::{GatewayListener, Kind, L4Match, L4Route, RouteNamespaces, ServerTlsMode};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::hosts::is_subset_of;
@@ -18,15 +18,15 @@ pub(crate) struct PortListener<'a> {
     /// If there is none, the gateway does not listen on the port.
     pub(crate) chains: Vec<FilterChain<'a>>,
     /// The servers of this port that give no filter chain.
-    pub(crate) skipped: Vec<(Server<'a>, Omission<'a>)>,
+    pub(crate) skipped: Vec<(AnyServer<'a>, Omission<'a>)>,
     /// The servers of the pod that are on other ports.
-    pub(crate) others: Vec<Server<'a>>,
+    pub(crate) others: Vec<AnyServer<'a>>,
     pub(crate) targets: Vec<ServiceTarget<'a>>,
 }
 
 #[derive(Debug)]
 pub(crate) struct FilterChain<'a> {
-    pub(crate) server: Server<'a>,
+    pub(crate) server: AnyServer<'a>,
     /// The server names that the chain takes. If empty, it takes every connection.
     pub(crate) names: Vec<&'a str>,
     pub(crate) filter: ChainFilter<'a>,
@@ -35,7 +35,7 @@ pub(crate) struct FilterChain<'a> {
 #[derive(Debug)]
 pub(crate) enum ChainFilter<'a> {
     /// Reads HTTP, with the virtual hosts of these servers.
-    Http(Vec<Server<'a>>),
+    Http(Vec<AnyServer<'a>>),
     Stream(StreamRoute<'a>),
     /// The mode is AUTO_PASSTHROUGH or unknown.
     Unsimulated,
@@ -52,11 +52,11 @@ pub(crate) struct StreamRoute<'a> {
 #[derive(Clone, Debug)]
 pub(crate) enum Omission<'a> {
     /// An earlier server has the port with a protocol that cannot be merged.
-    ProtocolOf(Server<'a>),
+    ProtocolOf(AnyServer<'a>),
     /// An earlier server with `tls` has one of the hosts.
-    HostOf(Server<'a>),
+    HostOf(AnyServer<'a>),
     /// An earlier HTTPS server of the same Gateway has the port's name.
-    PortNameOf(Server<'a>),
+    PortNameOf(AnyServer<'a>),
     /// The protocol is not supported, or needs a `tls` that the server lacks.
     Invalid,
     /// The pod is unprivileged, and the port is below 1024.
@@ -71,7 +71,7 @@ impl<'a> PortListener<'a> {
     /// Builds the listener for an address of the proxy's pod.
     pub(crate) fn build(scope: &ProxyScope<'a>, address: Endpoint) -> Self {
         let targets = find_service_targets(scope.index, scope.proxy);
-        let is_here = |server: &Server<'a>| server.target_ports(scope.index, &targets).contains(&address.port);
+        let is_here = |server: &AnyServer<'a>| server.target_ports(scope.index, &targets).contains(&address.port);
         let (servers, others): (Vec<_>, Vec<_>) = find_servers(scope, &targets).into_iter().partition(is_here);
         let mut listener = Self { chains: Vec::new(), skipped: Vec::new(), others, targets };
         let mut merged = MergedServers::default();
@@ -99,7 +99,7 @@ impl<'a> PortListener<'a> {
     }
 
     /// Adds the chains of a server that has them to itself. `taken` has the server names of earlier `tls` routes.
-    fn add_chains(&mut self, scope: &ProxyScope<'a>, server: Server<'a>, taken: &mut HashSet<&'a str>) {
+    fn add_chains(&mut self, scope: &ProxyScope<'a>, server: AnyServer<'a>, taken: &mut HashSet<&'a str>) {
         let before = self.chains.len();
         let own_names = || server.hosts().map(|(_, host)| host).filter(|_| server.tls_mode().is_some()).collect();
         let mut add = |mut names: Vec<&'a str>, filter| {
@@ -146,8 +146,8 @@ impl<'a> PortListener<'a> {
     }
 
     /// Returns two chains that take the same connections. Envoy refuses such a listener.
-    pub(crate) fn find_overlap(&self) -> Option<(Server<'a>, Server<'a>)> {
-        let mut owners: HashMap<&str, Server<'a>> = HashMap::default();
+    pub(crate) fn find_overlap(&self) -> Option<(AnyServer<'a>, AnyServer<'a>)> {
+        let mut owners: HashMap<&str, AnyServer<'a>> = HashMap::default();
         let simulated = self.chains.iter().filter(|chain| !matches!(chain.filter, ChainFilter::Unsimulated));
         simulated.into_iter().find_map(|chain| {
             let mut names = chain.names.iter().copied().chain(chain.names.is_empty().then_some("*"));
@@ -159,13 +159,13 @@ impl<'a> PortListener<'a> {
 /// The servers of a port that istiod has accepted so far.
 #[derive(Default)]
 struct MergedServers<'a> {
-    plain: Vec<Server<'a>>,
-    with_tls: Vec<Server<'a>>,
-    tls_hosts: HashMap<ServerHost<'a>, Server<'a>>,
+    plain: Vec<AnyServer<'a>>,
+    with_tls: Vec<AnyServer<'a>>,
+    tls_hosts: HashMap<ServerHost<'a>, AnyServer<'a>>,
 }
 
 impl<'a> MergedServers<'a> {
-    fn add(&mut self, server: Server<'a>) -> Result<(), Omission<'a>> {
+    fn add(&mut self, server: AnyServer<'a>) -> Result<(), Omission<'a>> {
         if server.tls_mode().is_some() || server.as_istio().is_some_and(|own| own.tls.is_some()) {
             // istiod compares the hosts with their namespaces (`CheckDuplicates`).
             let is_local = server.as_listener().is_some_and(|own| own.namespaces != RouteNamespaces::All);
@@ -182,11 +182,12 @@ impl<'a> MergedServers<'a> {
             }
             _ if server.tls_mode().is_none() => self.plain.push(server),
             _ => {
-                let port = |server: Server<'a>| server.as_istio().map(|own| (own.port, &own.port_name));
+                let port = |server: AnyServer<'a>| server.as_istio().map(|own| (own.port, &own.port_name));
                 // The servers of a Gateway are in a row.
                 let mut siblings = self.with_tls.iter().rev().take_while(|other| other.gateway() == server.gateway());
-                let is_twin =
-                    |other: &&Server<'a>| other.reads_http() && port(server).is_some() && port(**other) == port(server);
+                let is_twin = |other: &&AnyServer<'a>| {
+                    other.reads_http() && port(server).is_some() && port(**other) == port(server)
+                };
                 if let Some(first) = siblings.find(is_twin).filter(|_| server.reads_http()) {
                     return Err(Omission::PortNameOf(*first));
                 }
@@ -198,10 +199,10 @@ impl<'a> MergedServers<'a> {
 }
 
 /// Returns why a server gives no filter chain, whichever other Gateways there are.
-fn find_own_omission<'a>(scope: &ProxyScope<'a>, server: Server<'a>, address: Endpoint) -> Option<Omission<'a>> {
-    if let (Server::Api(gateway, at), Some(own)) = (server, server.as_listener()) {
+fn find_own_omission<'a>(scope: &ProxyScope<'a>, server: AnyServer<'a>, address: Endpoint) -> Option<Omission<'a>> {
+    if let (AnyServer::Api(gateway, at), Some(own)) = (server, server.as_listener()) {
         if let Some(first) = gateway.listeners[..at].iter().position(|other| is_in_conflict(own, other)) {
-            let (other, is_same) = (Server::Api(gateway, first), gateway.listeners[first].protocol == own.protocol);
+            let (other, is_same) = (AnyServer::Api(gateway, first), gateway.listeners[first].protocol == own.protocol);
             return Some(if is_same && own.protocol != "TCP" {
                 Omission::HostOf(other)
             } else {
@@ -231,7 +232,7 @@ fn is_in_conflict(one: &GatewayListener, other: &GatewayListener) -> bool {
 }
 
 /// Returns the objects with `tcp` or `tls` routes that attach to a server, in istiod's order.
-fn find_stream_routes<'a>(scope: &ProxyScope<'a>, server: Server<'a>) -> Vec<&'a HostRoutes> {
+fn find_stream_routes<'a>(scope: &ProxyScope<'a>, server: AnyServer<'a>) -> Vec<&'a HostRoutes> {
     let mut found: Vec<_> = scope.index.stream_routes_of_gateway(server.gateway().1).collect();
     found.retain(|routes| check_attachment(scope, server, routes).is_ok() && shares_host(server, routes));
     found.sort_by_key(|routes| rank_routes(scope, routes));
@@ -239,7 +240,7 @@ fn find_stream_routes<'a>(scope: &ProxyScope<'a>, server: Server<'a>) -> Vec<&'a
 }
 
 /// Returns the one route of a server that forwards plaintext as TCP (`buildGatewayNetworkFiltersFromTCPRoutes`).
-fn find_tcp_route<'a>(scope: &ProxyScope<'a>, server: Server<'a>) -> Option<StreamRoute<'a>> {
+fn find_tcp_route<'a>(scope: &ProxyScope<'a>, server: AnyServer<'a>) -> Option<StreamRoute<'a>> {
     find_stream_routes(scope, server).into_iter().find_map(|routes| {
         let mut all = routes.tcp.iter().chain(routes.tls.iter().filter(|_| routes.is_gateway_api()));
         let route = all.find(|route| {
@@ -251,14 +252,14 @@ fn find_tcp_route<'a>(scope: &ProxyScope<'a>, server: Server<'a>) -> Option<Stre
 }
 
 /// Returns whether a match is for this server. A gateway ignores its other conditions (`l4SingleMatch`).
-fn applies_to(server: Server<'_>, routes: &HostRoutes, matched: &L4Match) -> bool {
+fn applies_to(server: AnyServer<'_>, routes: &HostRoutes, matched: &L4Match) -> bool {
     matched.port.is_none_or(|port| port == server.port())
         && (matched.gateways.is_empty() || names_server(&matched.gateways, &routes.key.namespace, server))
 }
 
 /// Returns the server names of a `tls` route. A listener narrows those of a TLSRoute to its own hostname
 /// (`constrainTLSRoutesToListenerHost`).
-fn find_server_names<'a>(server: Server<'a>, routes: &HostRoutes, matched: &'a L4Match) -> Vec<&'a str> {
+fn find_server_names<'a>(server: AnyServer<'a>, routes: &HostRoutes, matched: &'a L4Match) -> Vec<&'a str> {
     let limit = server.as_listener().and_then(|own| own.hostname.as_deref()).filter(|_| routes.is_gateway_api());
     let narrow = |name: &'a str| match limit {
         Some(limit) if is_subset_of(limit, name) => Some(limit),

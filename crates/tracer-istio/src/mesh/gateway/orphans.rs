@@ -2,8 +2,8 @@
 
 use super::ObjectField;
 use super::attachment::{Detachment, check_attachment, list_named_gateways, shares_host};
-use super::diagnosis::{Diagnosis, explain_detachment};
-use super::server::{Server, find_controller, find_gateways, find_servers, find_service_targets, is_of_istio};
+use super::diagnosis::{GatewayFault, explain_detachment};
+use super::server::{AnyServer, find_controller, find_gateways, find_servers, find_service_targets, is_of_istio};
 use super::virtual_host::has_http_routes;
 use crate::mesh::facts::{Gateway, Kind, ObjectKey};
 use crate::mesh::gateway_api::HostRoutes;
@@ -37,7 +37,7 @@ pub enum OrphanFault {
 }
 
 /// The servers of each Gateway that has a pod, each with the scope of such a pod.
-type ServedGateways<'a> = BTreeMap<(Kind, ObjectKey), Vec<(ProxyScope<'a>, Server<'a>)>>;
+type ServedGateways<'a> = BTreeMap<(Kind, ObjectKey), Vec<(ProxyScope<'a>, AnyServer<'a>)>>;
 
 /// Returns whether a Gateway of the Gateway API is a waypoint.
 pub(crate) fn is_waypoint(index: &Index, gateway: &Gateway) -> bool {
@@ -87,7 +87,7 @@ pub fn find_orphans(index: &Index, as_of: Ktime) -> Vec<Orphan> {
 }
 
 /// Returns why the server that comes closest does not take the routes. Returns `None` if one takes them.
-fn find_detachment<'a>(servers: &[(ProxyScope<'a>, Server<'a>)], routes: &'a HostRoutes) -> Option<OrphanFault> {
+fn find_detachment<'a>(servers: &[(ProxyScope<'a>, AnyServer<'a>)], routes: &'a HostRoutes) -> Option<OrphanFault> {
     let mut closest: Option<(_, _, _)> = None;
     for (scope, server) in servers {
         let has_host = server.hosts().any(|(_, host)| routes.hosts.iter().any(|own| hosts_overlap(own, host)));
@@ -105,10 +105,10 @@ fn find_detachment<'a>(servers: &[(ProxyScope<'a>, Server<'a>)], routes: &'a Hos
         }
     }
     let ((has_host, _, detachment), scope, server) = closest?;
-    let Diagnosis { cause, field, detail, .. } = if has_host || detachment.is_some() {
+    let GatewayFault { cause, field, detail, .. } = if has_host || detachment.is_some() {
         explain_detachment(scope, routes, server, detachment)
     } else {
-        Diagnosis::new(Cause::HostNotServed, server.hosts_field(), "no server has a host of the route".to_owned())
+        GatewayFault::new(Cause::HostNotServed, server.hosts_field(), "no server has a host of the route".to_owned())
     };
     Some(OrphanFault::Detached { cause, field: field.unwrap_or_else(|| server.field("", "")), detail })
 }

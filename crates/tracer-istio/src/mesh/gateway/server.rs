@@ -15,7 +15,7 @@ const CONTROLLER: &str = "istio.io/gateway-controller";
 
 /// An item of `spec.servers` or of `spec.listeners`, by its position.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Server<'a> {
+pub(crate) enum AnyServer<'a> {
     Istio(&'a IstioGateway, usize),
     Api(&'a Gateway, usize),
 }
@@ -31,7 +31,7 @@ pub(crate) struct ServiceTarget<'a> {
     pub(crate) target: u16,
 }
 
-impl<'a> Server<'a> {
+impl<'a> AnyServer<'a> {
     pub(crate) fn of_istio(gateway: &'a IstioGateway) -> impl Iterator<Item = Self> {
         (0..gateway.servers.len()).map(move |at| Self::Istio(gateway, at))
     }
@@ -225,7 +225,7 @@ pub(crate) fn find_service_targets<'a>(index: &'a Index, pod: &Pod) -> Vec<Servi
 
 /// Returns the servers of the Gateways that select the proxy, in the order in which istiod merges them
 /// (`PushContext.mergeGateways`).
-pub(crate) fn find_servers<'a>(scope: &ProxyScope<'a>, targets: &[ServiceTarget<'_>]) -> Vec<Server<'a>> {
+pub(crate) fn find_servers<'a>(scope: &ProxyScope<'a>, targets: &[ServiceTarget<'_>]) -> Vec<AnyServer<'a>> {
     let (index, pod, istiod) = (scope.index, scope.proxy, scope.control_plane());
     let is_own = |gateway: &&Gateway| {
         istiod.reads_gateway_api
@@ -239,11 +239,11 @@ pub(crate) fn find_servers<'a>(scope: &ProxyScope<'a>, targets: &[ServiceTarget<
         gateway.selector.selects(&pod.labels) && (!is_scoped || gateway.key.namespace == pod.key.namespace)
     });
     let mut servers: Vec<_> =
-        istio.flat_map(Server::of_istio).chain(api.into_iter().flat_map(Server::of_api)).collect();
+        istio.flat_map(AnyServer::of_istio).chain(api.into_iter().flat_map(AnyServer::of_api)).collect();
     servers.retain(|server| is_discovered(index, scope.mesh, &server.gateway().1.namespace));
     servers.sort_by_key(|server| match *server {
-        Server::Istio(gateway, _) => (gateway.creation_order(), ""),
-        Server::Api(gateway, at) => (gateway.creation_order(), &*gateway.listeners[at].name),
+        AnyServer::Istio(gateway, _) => (gateway.creation_order(), ""),
+        AnyServer::Api(gateway, at) => (gateway.creation_order(), &*gateway.listeners[at].name),
     });
     servers
 }

@@ -3,7 +3,7 @@
 
 use super::ObjectField;
 use super::attachment::{check_attachment, is_isolated, names_server, rank_routes};
-use super::server::{Server, rank_host};
+use super::server::{AnyServer, rank_host};
 use crate::mesh::facts::{HttpMatch, HttpRoute, Kind, StringMatch};
 use crate::mesh::gateway_api::{HostRoutes, match_precedence};
 use crate::mesh::index::Index;
@@ -15,7 +15,7 @@ use crate::mesh::xds::routes::{HttpRequest, PossibleRoute, RouteAction, matches_
 #[derive(Debug)]
 pub(crate) struct GatewayHost<'a> {
     /// The server whose `httpsRedirect` applies to the domain.
-    pub(crate) redirect: Option<Server<'a>>,
+    pub(crate) redirect: Option<AnyServer<'a>>,
     /// In the order of Envoy's route table.
     pub(crate) tables: Vec<RouteTable<'a>>,
 }
@@ -23,18 +23,18 @@ pub(crate) struct GatewayHost<'a> {
 /// A VirtualService, or the routes of the Gateway API that istiod merges into one, because they have the same hostname.
 #[derive(Debug)]
 pub(crate) struct RouteTable<'a> {
-    pub(crate) server: Server<'a>,
+    pub(crate) server: AnyServer<'a>,
     /// The oldest first, each with the positions of the routes to try. `None` stands for all. Never empty.
     members: Vec<(&'a HostRoutes, Option<Vec<usize>>)>,
 }
 
 /// A route that a request may take, with its server and its object.
-pub(crate) type PossibleGatewayRoute<'a> = (Server<'a>, &'a HostRoutes, PossibleRoute<'a>);
+pub(crate) type PossibleGatewayRoute<'a> = (AnyServer<'a>, &'a HostRoutes, PossibleRoute<'a>);
 
 /// One entry of Envoy's route table.
 #[derive(Clone, Copy)]
 struct TableEntry<'a> {
-    server: Server<'a>,
+    server: AnyServer<'a>,
     routes: &'a HostRoutes,
     route: &'a HttpRoute,
     is_catch_all: bool,
@@ -44,7 +44,7 @@ struct TableEntry<'a> {
 /// Returns the virtual host that these servers have for a normalized Host.
 pub(crate) fn find_gateway_host<'a>(
     scope: &ProxyScope<'a>,
-    servers: &[Server<'a>],
+    servers: &[AnyServer<'a>],
     host: &str,
 ) -> Option<GatewayHost<'a>> {
     find_host_for_path(scope, servers, host, None)
@@ -53,7 +53,7 @@ pub(crate) fn find_gateway_host<'a>(
 /// Like [`find_gateway_host`]. With a path, the virtual host may lack routes that cannot match it.
 pub(crate) fn find_host_for_path<'a>(
     scope: &ProxyScope<'a>,
-    servers: &[Server<'a>],
+    servers: &[AnyServer<'a>],
     host: &str,
     path: Option<&str>,
 ) -> Option<GatewayHost<'a>> {
@@ -182,7 +182,7 @@ impl<'a> RouteTable<'a> {
 /// Returns each match that applies to the server, with its route (`sourceMatchHTTP`). `None`: the route has no match.
 pub(crate) fn list_matches<'a>(
     scope: &ProxyScope<'a>,
-    server: Server<'a>,
+    server: AnyServer<'a>,
     routes: &'a HostRoutes,
 ) -> impl Iterator<Item = (&'a HttpRoute, Option<&'a HttpMatch>)> + use<'a> {
     list_matches_among(scope, server, routes, routes.http.iter())
@@ -190,7 +190,7 @@ pub(crate) fn list_matches<'a>(
 
 fn list_matches_among<'a, R: Iterator<Item = &'a HttpRoute>>(
     scope: &ProxyScope<'a>,
-    server: Server<'a>,
+    server: AnyServer<'a>,
     routes: &'a HostRoutes,
     tried: R,
 ) -> impl Iterator<Item = (&'a HttpRoute, Option<&'a HttpMatch>)> + use<'a, R> {
@@ -213,7 +213,7 @@ fn list_matches_among<'a, R: Iterator<Item = &'a HttpRoute>>(
     })
 }
 
-pub(crate) fn has_http_routes<'a>(scope: &ProxyScope<'a>, server: Server<'a>, routes: &'a HostRoutes) -> bool {
+pub(crate) fn has_http_routes<'a>(scope: &ProxyScope<'a>, server: AnyServer<'a>, routes: &'a HostRoutes) -> bool {
     list_matches(scope, server, routes).next().is_some()
 }
 

@@ -4,7 +4,7 @@ use crate::gap::GapKind;
 use crate::mesh::facts::{Ingress, Kind, Pod};
 use crate::mesh::gateway::attachment::check_attachment;
 use crate::mesh::gateway::listener::{ChainFilter, PortListener};
-use crate::mesh::gateway::server::{Server, is_of_istio, rank_host};
+use crate::mesh::gateway::server::{AnyServer, is_of_istio, rank_host};
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::xds::routes::normalize_host;
 use crate::walk::context::{CallContext, SourcePath};
@@ -64,7 +64,7 @@ pub(super) fn find_obstacle<T>(
 pub(super) fn find_doubts<'a>(
     scope: &ProxyScope<'a>,
     listener: &PortListener<'a>,
-    server: Option<Server<'a>>,
+    server: Option<AnyServer<'a>>,
     name: Option<&str>,
 ) -> impl Iterator<Item = Caveat> + use<> {
     let name = name.map(normalize_host);

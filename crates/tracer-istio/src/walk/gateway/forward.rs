@@ -3,9 +3,9 @@
 use super::{GatewayPath, GatewayProxy};
 use crate::mesh::facts::{Kind, RouteDestination, ServerTlsMode};
 use crate::mesh::gateway::attachment::find_forbidden_backend;
-use crate::mesh::gateway::diagnosis::{self, Diagnosis};
+use crate::mesh::gateway::diagnosis::{self, GatewayFault};
 use crate::mesh::gateway::listener::{ChainFilter, FilterChain, StreamRoute};
-use crate::mesh::gateway::server::Server;
+use crate::mesh::gateway::server::AnyServer;
 use crate::mesh::gateway::virtual_host::{find_host_for_path, route_field};
 use crate::mesh::gateway::{ObjectField, RouteSummary, backend};
 use crate::mesh::gateway_api::HostRoutes;
@@ -102,7 +102,7 @@ impl<'a> GatewayProxy<'_, 'a> {
     fn check_access<'o, T: Trace>(
         &self,
         onward: &CallContext<'o>,
-        server: Server<'_>,
+        server: AnyServer<'_>,
         path: &mut GatewayPath<'o, T>,
     ) -> Option<SourceEnd> {
         let has_identity = server.tls_mode() == Some(ServerTlsMode::IstioMutual);
@@ -142,7 +142,7 @@ impl<'a> GatewayProxy<'_, 'a> {
     fn route_request<'o, T: Trace>(
         &self,
         onward: &CallContext<'o>,
-        servers: &[Server<'o>],
+        servers: &[AnyServer<'o>],
         host: &str,
         path: GatewayPath<'o, T>,
         out: &mut Outcomes,
@@ -210,7 +210,7 @@ impl<'a> GatewayProxy<'_, 'a> {
     fn route_stream<'o, T: Trace>(
         &self,
         onward: &CallContext<'o>,
-        server: Server<'o>,
+        server: AnyServer<'o>,
         stream: StreamRoute<'o>,
         path: &GatewayPath<'o, T>,
         out: &mut Outcomes,
@@ -229,7 +229,7 @@ impl<'a> GatewayProxy<'_, 'a> {
     fn connect<'o, T: Trace>(
         &self,
         onward: &CallContext<'o>,
-        (server, routes, destination): (Server<'o>, &'o HostRoutes, &RouteDestination),
+        (server, routes, destination): (AnyServer<'o>, &'o HostRoutes, &RouteDestination),
         field: ObjectField,
         mut path: GatewayPath<'o, T>,
         out: &mut Outcomes,
@@ -253,7 +253,7 @@ impl<'a> GatewayProxy<'_, 'a> {
                     "no ReferenceGrant in {} lets the {kind}s of {from} use the Service {service}",
                     service.namespace
                 );
-                (500, Diagnosis::new(Cause::BackendNotGranted, field, detail))
+                (500, GatewayFault::new(Cause::BackendNotGranted, field, detail))
             }
             (None, None) => (
                 routes.missing_backend_status(),

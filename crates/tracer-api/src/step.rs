@@ -1,0 +1,19 @@
+//! A step on the path of a call, in answers and records.
+
+use crate::Code;
+use serde::{Deserialize, Serialize};
+use tracer_istio::walk::outcome;
+
+/// One of Istio's decisions about a call.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Step {
+    pub at: Code,
+    pub says: String,
+    pub because: String,
+}
+
+impl From<&outcome::Step> for Step {
+    fn from(outcome::Step { at, decision, because }: &outcome::Step) -> Self {
+        Self { at: at.code().into(), says: decision.clone(), because: because.clone() }
+    }
+}
