@@ -13,7 +13,12 @@ const TLS_GAPS: [&str; 2] = ["gateway-tls", "application-tls"];
 pub fn find_record<'r>(call: &Call, port: u16, records: &'r [Value]) -> Option<&'r Value> {
     let is_own = |record: &&Value| {
         let client = &record["client"];
-        client["port"] == port && call.from.split_once('/') == Some((text(&client["namespace"]), text(&client["pod"])))
+        // A port is free again at once after a reset, so a record with another server name is of another call.
+        let sni = record["first_bytes"]["sni"].as_str().filter(|_| record["reporter"] == "source");
+        let is_other = sni.zip(call.sni.as_deref()).is_some_and(|(seen, sent)| !seen.eq_ignore_ascii_case(sent));
+        !is_other
+            && client["port"] == port
+            && call.from.split_once('/') == Some((text(&client["namespace"]), text(&client["pod"])))
     };
     records.iter().filter(is_own).max_by_key(|record| (record["reporter"] == "source", record["scope"] == "failure"))
 }
@@ -46,7 +51,11 @@ pub fn grade_record(call: &Call, truth: &Truth, record: Option<&Value>, answer: 
     }
     if !is_true(record) {
         let has_tls_gap = items(&answer["gaps"]).iter().any(|gap| TLS_GAPS.contains(&text(&gap["code"])));
-        let is_hidden = !is_rejected && !has_visible_failure(truth) && has_tls_gap;
+        // A node judges a call inside TLS by its server name, and cannot see that the request has another Host.
+        let names = call.host.as_deref().zip(call.sni.as_deref());
+        let has_other_host =
+            record["gateway"]["unreadable"] == true && names.is_some_and(|(host, sni)| !host.starts_with(sni));
+        let is_hidden = (!is_rejected || has_other_host) && !has_visible_failure(truth) && has_tls_gap;
         let remark = format!("{} as {reason}", text(&record["class"]));
         return if is_hidden { Grade::Gap("the answer is inside TLS".to_owned()) } else { Grade::Disagrees(remark) };
     }

@@ -162,6 +162,9 @@ impl<'a> Connection<'a> {
                     _ => None,
                 })
             }
+            (Some(Payload::TlsAnswer { alert: true, .. }), _) if !is_tls && !outcomes.is_empty() => {
+                all_end(&|outcome| outcome.reason == Reason::GatewayWrongProtocol, Basis::Observed)
+            }
             (Some(Payload::TlsAnswer { alert: true, .. }), _) if terminated.is_some() || outcomes.is_empty() => {
                 let what = "an alert answers the ClientHello, as for a TLS version or ciphers that are not accepted";
                 observed(handshake(None), terminated.is_some(), what, terminated.and_then(tls_field))
@@ -274,7 +277,7 @@ fn reject(
             (failure.status, failure.response_flag) = (path.proxy_answers, reason.response_flag(cause));
             failure.written_by = path.proxy_answers.map(|_| Component::Gateway);
             if basis == Basis::Predicted {
-                "The answers are inside TLS and were not read, but no route for this server name reaches a backend."
+                "The answers are inside TLS and were not read, but no route reaches a backend if the Host is the server name."
                     .clone_into(&mut failure.details);
             }
             let simulated = CandidateReason { reason: *reason, cause };
