@@ -26,6 +26,8 @@ pub struct BatchQuestion {
     /// The names and values of the HTTP headers. A name may occur several times.
     pub headers: Vec<(String, String)>,
     pub uid: Option<u32>,
+    /// Whether the client's own TLS has a certificate that a gateway accepts.
+    pub client_cert: bool,
     /// The names of unknown fields in the line. Unknown fields are allowed, so a line may also carry data that
     /// `explain` does not need. The answer lists these names.
     pub ignored: Vec<String>,
@@ -57,7 +59,9 @@ impl BatchQuestion {
                 tracer_text::describe_json_error(&error)
             ),
         })?;
-        for name in ["id", "from", "to", "send", "host", "sni", "alpn", "path", "method", "headers", "uid"] {
+        for name in
+            ["id", "from", "to", "send", "host", "sni", "alpn", "path", "method", "headers", "uid", "client_cert"]
+        {
             let other =
                 fields.keys().find(|other| other.eq_ignore_ascii_case(name) && !fields.contains_key(name)).cloned();
             if let Some(value) = other.and_then(|other| fields.remove(&other)) {
@@ -92,6 +96,11 @@ impl BatchQuestion {
             headers: parse_headers(fields.remove("headers"))?,
             alpn: parse_alpn(fields.remove("alpn"))?,
             uid: parse_uid(fields.remove("uid"))?,
+            client_cert: match fields.remove("client_cert") {
+                None | Some(Value::Null) => false,
+                Some(Value::Bool(has_one)) => has_one,
+                Some(other) => return Err(format!("client_cert must be true or false, not {other}")),
+            },
             ignored: {
                 let mut names: Vec<String> = fields.into_iter().map(|(name, _)| name).collect();
                 names.sort();

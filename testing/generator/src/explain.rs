@@ -76,6 +76,7 @@ fn write_question(call: &Call) -> Value {
     let mut question = json!(call);
     if call.send == "tls" {
         question["alpn"] = ALPN.into();
+        question["client_cert"] = true.into();
     }
     question
 }
@@ -85,7 +86,8 @@ fn write_arguments(call: &Call) -> Vec<String> {
     let flags = question.as_object().into_iter().flatten();
     let flags = flags.filter_map(|(name, value)| Some(format!("--{name}={}", value.as_str()?)));
     let headers = call.headers.iter().map(|(name, value)| format!("--header={name}: {value}"));
-    ["--facts=cluster.yaml".to_owned()].into_iter().chain(flags).chain(headers).collect()
+    let certificate = (call.send == "tls").then(|| "--client-cert".to_owned());
+    ["--facts=cluster.yaml".to_owned()].into_iter().chain(flags).chain(certificate).chain(headers).collect()
 }
 
 /// The number of calls with each grade.

@@ -34,6 +34,7 @@ pub(super) fn run_explain(mut args: ExplainArgs, global: &GlobalArgs) -> Result<
         sni,
         alpn,
         uid,
+        client_cert,
         batch,
         output: format,
         fail_on,
@@ -87,6 +88,7 @@ pub(super) fn run_explain(mut args: ExplainArgs, global: &GlobalArgs) -> Result<
         method,
         headers: header,
         uid,
+        client_cert,
         unknown_fields: Vec::new(),
     };
     explain_call(&mut explainer, &question, format, &guard, out)

@@ -296,6 +296,7 @@ impl CallLine {
             method: self.method.clone(),
             headers: self.headers.clone().into_iter().collect(),
             uid: self.uid,
+            client_cert: false,
             unknown_fields: Vec::new(),
         };
         question.to_call(index).unwrap_or_else(|error| panic!("{self:?}: {error}"))

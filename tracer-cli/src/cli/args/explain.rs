@@ -51,6 +51,9 @@ pub struct ExplainArgs {
     /// Set the ALPN protocols in the TLS ClientHello, separated by commas
     #[arg(long, value_name = "LIST", value_delimiter = ',', requires = "to", help_heading = "Possible call")]
     pub alpn: Vec<String>,
+    /// Assume that the client's TLS has a certificate that a gateway with the mode MUTUAL accepts
+    #[arg(long, requires = "to", help_heading = "Possible call")]
+    pub client_cert: bool,
     /// Set the client's user ID. The sidecar does not capture connections of its own user
     #[arg(long, value_name = "UID", requires = "to", help_heading = "Possible call")]
     pub uid: Option<u32>,

@@ -42,6 +42,8 @@ pub struct CallQuestion {
     pub headers: Vec<(String, String)>,
     /// The user id that the client runs with. `None` stands for any user id except the one that the proxy runs with.
     pub uid: Option<u32>,
+    /// Whether the client's own TLS has a certificate that a gateway accepts.
+    pub client_cert: bool,
     pub unknown_fields: Vec<String>,
 }
 
@@ -68,7 +70,7 @@ impl CallQuestion {
             headers: self.headers.iter().filter(|(name, _)| !is_host_header(name)).map(to_header).collect(),
             tokens: Vec::new(),
             host_in_tls: self.find_host_in_tls(to),
-            has_client_certificate: false,
+            has_client_certificate: self.client_cert,
         };
         if is_grpc && request.headers.iter().all(|(name, _)| name != "content-type") {
             request.headers.push(("content-type".into(), "application/grpc".into()));
@@ -150,6 +152,7 @@ impl CallQuestion {
             ("headers", !self.headers.is_empty() && !may_be_http),
             ("sni", is_set(&self.sni) && !is_tls),
             ("alpn", !self.alpn.is_empty() && !is_tls),
+            ("client_cert", self.client_cert && !is_tls),
         ];
         ignored.extend(fields.into_iter().filter(|(_, is_ignored)| *is_ignored).map(|(name, _)| name.to_owned()));
         ignored
@@ -195,9 +198,10 @@ impl From<BatchQuestion> for CallQuestion {
             method,
             headers,
             uid,
+            client_cert,
             ignored: unknown_fields,
         } = question;
-        Self { from, to, send, host, sni, alpn, path, method, headers, uid, unknown_fields }
+        Self { from, to, send, host, sni, alpn, path, method, headers, uid, client_cert, unknown_fields }
     }
 }
 

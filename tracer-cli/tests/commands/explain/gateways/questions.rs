@@ -115,3 +115,10 @@ fn knows_that_the_call_of_a_pod_to_a_load_balancer_stays_in_the_cluster() {
         assert_eq!(answer["gaps"].as_array().is_none_or(Vec::is_empty), is_known, "{block} {address}: {answer}");
     }
 }
+
+#[test]
+fn follows_a_client_with_a_certificate_through_mutual_tls() {
+    let objects = [gateway(&HTTPS.replace("SIMPLE", "MUTUAL")), plain_routes()];
+    let class = |flag: &str| answer(&objects, &format!("--to https://shop.example.com/{flag}"))["class"].clone();
+    assert_eq!((class(""), class(" --client-cert")), ("undetermined".into(), "mesh-routed".into()));
+}
