@@ -81,18 +81,14 @@ impl GatewayCall {
         }
         visit.depends_on_request = self.outcomes().len() != 1;
         visit.path = shared_steps(routes);
-        match end {
-            Some(End { step, field, last_simulated }) => {
-                visit.path.truncate(last_simulated.count(&visit.path));
-                visit.path.push(step);
-                visit.ended_by = field;
-            }
-            None => {
-                if let Some(first) = routes.first().filter(|first| steps_from_gateway(first).len() > visit.path.len()) {
-                    visit.path.extend(first.steps.last().cloned());
-                }
-                visit.ended_by = list_distinct(routes.iter().copied().filter_map(describe_decision));
-            }
+        if let Some(End { step, field, last_simulated }) = end {
+            visit.path.truncate(last_simulated.count(&visit.path));
+            visit.path.push(step);
+            visit.ended_by = field;
+        } else {
+            let first = routes.first().filter(|first| steps_from_gateway(first).len() > visit.path.len());
+            visit.path.extend(first.and_then(|first| first.steps.last().cloned()));
+            visit.ended_by = list_distinct(routes.iter().copied().filter_map(describe_decision));
         }
         Passage { call: self.call.clone(), visit }
     }

@@ -132,9 +132,11 @@ fn outsider(number: u32) -> Process {
 /// Generates an error answer, as the probes report it at both ends.
 fn answer(lab: &mut Lab, conn: &mut Connection, head: HttpResponse, is_first: bool) {
     lab.wire.send(conn, Sender::Server, &Payload::HttpResponse(head));
-    let at = lab.wire.events.last().unwrap().at;
+    let at = lab.wire.events.last().expect("the event of the answer").at;
     let error = Some(AnswerError::Response { head, grpc_status: None });
-    for (socket, direction) in [(conn.server.unwrap(), Direction::Sent), (conn.client, Direction::Received)] {
+    for (socket, direction) in
+        [(conn.server.expect("an accepted connection"), Direction::Sent), (conn.client, Direction::Received)]
+    {
         let change = SocketChange::Answered(Answer { direction, error, waited: None, open_requests: 1, is_first });
         lab.wire.events.push(SocketEvent { at, socket, change });
     }
