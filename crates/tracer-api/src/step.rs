@@ -7,8 +7,11 @@ use tracer_istio::walk::outcome;
 /// One of Istio's decisions about a call.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Step {
+    /// The component that decides.
     pub at: Code,
+    /// The decision as text.
     pub says: String,
+    /// The object or the rule behind it.
     pub because: String,
 }
 
