@@ -281,7 +281,10 @@ impl FixGoal {
             FixGoal::Nothing => false,
             FixGoal::Admitted => network_policy::is_admitted(verdict),
             FixGoal::Delivered => delivered,
-            FixGoal::MutualTls => delivered && verdict.security == Security::MutualTls,
+            // The security in the verdict of a call through a gateway is that of the connection to the gateway.
+            FixGoal::MutualTls => {
+                delivered && (verdict.security == Security::MutualTls || verdict.reason == Some(Reason::ToGateway))
+            }
         }
     }
 }

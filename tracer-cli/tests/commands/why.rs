@@ -439,7 +439,7 @@ fn requests_the_records_then_the_calls_then_all_fixes() {
     assert_eq!(
         requests[..2],
         [
-            r#"{"observe":{"backlog":"all","follow":false,"texts":[["web-0\""]],"status":true,"since":"2026-11-23T10:00:00Z"}}"#,
+            r#"{"observe":{"backlog":"all","follow":false,"texts":[["web-0\"","\"other_hosts\":true"]],"status":true,"since":"2026-11-23T10:00:00Z"}}"#,
             r#"{"calls":["n1-1-4","n1-1-3","n1-1-2","n1-1-1"]}"#,
         ],
         "the newest first, because all are equally frequent"

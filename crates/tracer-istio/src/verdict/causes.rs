@@ -346,7 +346,7 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "A route for this host names the Gateway, but is hidden from the namespace of the gateway's pod."
         "Add that namespace to the route's `exportTo`." Delivered,
     GatewayUnknownHost / ConnectionReused:
-        "The request came on a TLS connection for another host, whose server lacks this Host. Browsers reuse connections like this if two servers share a certificate."
+        "The request came on a TLS connection for another host, whose server lacks this Host; browsers reuse connections like this if two servers share a certificate."
         "Put all hosts of the certificate into one server, or give each server a certificate of its own.",
     AnsweredByRoute / HttpsRedirect:
         "The gateway's server has `httpsRedirect`, so the gateway answered plain HTTP with 301."
