@@ -34,18 +34,24 @@ fn gateway_cluster(mode: MtlsMode) -> Cluster {
         .gateway(GATEWAY, "10.244.1.40")
         .sidecar(WEB, "10.244.1.41")
         .plain(PLAIN, "10.244.1.42")
-        .vip("shop/web", "10.96.0.8", &[("web-0", "10.244.1.41")], &[("http", 80, 8080), ("tcp", 9000, 9000)])
+        .vip("shop/web", "10.96.0.8", &[("web-0", "10.244.1.41")], &[("http", 80, 8080)])
         .mtls(mode)
 }
 
 /// The gateway's port leads to `shop/web`. A route itself answers requests for `/admin` with 403.
 fn cluster_with_routes(protocol: &str) -> Cluster {
-    let (mut cluster, hosts, created) = (gateway_cluster(MtlsMode::Strict), vec!["*".into()], Timestamp(0));
+    let mut cluster = gateway_cluster(MtlsMode::Strict).vip(
+        "shop/stream",
+        "10.96.0.9",
+        &[("web-0", "10.244.1.41")],
+        &[("tcp", 9000, 9000)],
+    );
+    let (hosts, created) = (vec!["*".into()], Timestamp(0));
     let (port_name, protocol) = ("main".into(), protocol.into());
     let servers = vec![GatewayServer { port: 8443, port_name, protocol, bind: None, hosts: hosts.clone(), tls: None }];
     let gateway =
         IstioGateway { key: key("shop/public"), created, selector: Labels::default(), servers, manager: None };
-    let to_web = |port| vec![RouteDestination { host: "web".into(), port: Some(port), subset: None, weight: 0 }];
+    let to = |host: &str| vec![RouteDestination { host: host.into(), port: None, subset: None, weight: 0 }];
     let route = |matches, route, response| HttpRoute {
         name: "".into(),
         matches,
@@ -63,9 +69,9 @@ fn cluster_with_routes(protocol: &str) -> Cluster {
         hosts,
         gateways: vec!["public".into()],
         export_to: None,
-        http: vec![route(vec![admin], Vec::new(), Some(403)), route(Vec::new(), to_web(80), None)],
+        http: vec![route(vec![admin], Vec::new(), Some(403)), route(Vec::new(), to("web"), None)],
         tls: Vec::new(),
-        tcp: vec![L4Route { matches: Vec::new(), route: to_web(9000) }],
+        tcp: vec![L4Route { matches: Vec::new(), route: to("stream") }],
         manager: None,
     };
     cluster.facts.extend([Fact::IstioGateway(gateway), Fact::VirtualService(routes)]);
