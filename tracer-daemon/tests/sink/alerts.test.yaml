@@ -151,6 +151,10 @@ tests:
   - expr: meshtracer:flow_rejections:rate5m
     eval_time: 20m
     exp_samples:
+    - labels: 'meshtracer:flow_rejections:rate5m{source_workload="unknown",source_workload_namespace="unknown",destination_workload="ingress",destination_workload_namespace="edge",reason="gateway-unknown-host",cause="host-not-served"}'
+      value: 1
+    - labels: 'meshtracer:flow_rejections:rate5m{source_workload="unknown",source_workload_namespace="unknown",destination_workload="ingress",destination_workload_namespace="edge",reason="gateway-wrong-protocol",cause="unknown"}'
+      value: 1
     - labels: 'meshtracer:flow_rejections:rate5m{source_workload="web",source_workload_namespace="shop",destination_workload="es",destination_workload_namespace="search",reason="plaintext-to-strict",cause="port-undeclared"}'
       value: 1
     - labels: 'meshtracer:flow_rejections:rate5m{source_workload="web",source_workload_namespace="shop",destination_workload="old",destination_workload_namespace="shop",reason="stale-pod-ip",cause="none"}'
