@@ -94,7 +94,7 @@ fn foreign_log_messages_are_skipped_and_counted() {
     let why = run(&[&["why", "shop/web", "--store", &url], &RANGE[..]].concat(), "");
     assert!(stdout(&why).contains("skipped 4 invalid lines"), "{}", stdout(&why));
     let query = queries.recv().unwrap();
-    assert!(query.contains(r#"(_msg:"web\"")"#), "{query}");
+    assert!(query.contains(r#"(_msg:"web\"" or _msg:"\"other_hosts\":true")"#), "{query}");
 }
 
 #[test]
