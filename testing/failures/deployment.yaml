@@ -7,7 +7,14 @@ spec:
   template:
     metadata:
       labels: {app: "@SIDE@"}
+      annotations: {inject.istio.io/templates: sidecar}
     spec:
+      # The lab's kubelets configure no DNS. These are the settings that a kubelet usually writes.
+      dnsPolicy: None
+      dnsConfig:
+        nameservers: [10.96.0.10]
+        searches: ["@NAMESPACE@.svc.cluster.local", svc.cluster.local, cluster.local]
+        options: [{name: ndots, value: "5"}]
       nodeName: "@NODE@"
       volumes:
       - {name: programs, hostPath: {path: "@PROGRAMS@"}}

@@ -1,16 +1,46 @@
 # The scenarios. README.md describes the fields and the steps. The slowest ones come first, so that a run ends early.
 
-# HTTP, gRPC and TCP on kept-alive connections, while the server is replaced gracefully again and again.
+# Pools of HTTP, gRPC and TCP connections, long polls, idle streams, one cancelled request and ordinary look-ups, while
+# the server is replaced gracefully again and again.
 - name: healthy-rollouts
   server:
     args: [serve, -drain]
     readinessProbe: &readiness {httpGet: {path: /, port: 7480}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 2}
     lifecycle: {preStop: {sleep: {seconds: 10}}}
+    pod: {terminationGracePeriodSeconds: 60}
   steps:
   - start call -workers=2 -limit=@HEALTHY@ 1000000x/?sleep=100ms
   - start call -grpc -limit=@HEALTHY@ 1000000x/stream?count=3
   - start talk -renew=3s -limit=@HEALTHY@ 1000000xquery
+  - start rpc -workers=3 -gap=500ms -limit=@HEALTHY@ 1000000x/Get?sleep=50ms
+  - start rpc -timeout=40s -limit=@HEALTHY@ 1x/Get 1000000x/Watch?count=2&gap=18s
+  - start call -timeout=40s -limit=@HEALTHY@ 1x/ 1000000x/?sleep=18s
+  - start call -dns=server -fresh -gap=2s -limit=@HEALTHY@ 1000000x/
+  - start lookup -with=glibc -gap=2s -limit=@HEALTHY@ 5xserver 1000000xserver.@NAMESPACE@.svc.cluster.local
+  - start lookup -with=musl -gap=2s -limit=@HEALTHY@ 5xserver 1000000xserver.@NAMESPACE@
+  - start lookup -with=go -gap=2s -limit=@HEALTHY@ 5xserver 1000000xserver.@NAMESPACE@.svc
+  - call 2x/ 1x/?sleep=1s#cancel=300ms 2x/
   - keep-replacing-server
+
+# Pools of HTTP, gRPC and TCP connections. Some are in use for a minute, some are idle, and some wait for an answer.
+- name: healthy-pools
+  steps:
+  - start call -workers=4 -gap=500ms 100x/?sleep=100ms
+  - start rpc -workers=2 -gap=500ms 100x/Get
+  - start talk -gap=500ms 100xquery
+  - start call -workers=2 -limit=90s 2x/ 50s 2x/
+  - start rpc -limit=90s 2x/Get 50s 2x/Get
+  - start talk -limit=90s 2xquery 50s 2xquery
+  - start call -timeout=70s 1x/ 1x/?sleep=50s
+  - start rpc -timeout=70s 1x/Get 1x/Watch?count=2&gap=50s
+
+# The server's process stops (SIGSTOP). Its kernel and sidecar still accept requests, and the client gives up after 8 s.
+# The first process of a PID namespace cannot stop itself, so the server shares the pod's.
+- name: frozen-server
+  server: {pod: {shareProcessNamespace: true, terminationGracePeriodSeconds: 5}}
+  steps: [call -timeout=8s 5x/ 1x/freeze 1s 4x/]
+  reproduced: " 0 DC "
+  expect: to-be-named
 
 # The client's sidecar has lost istiod, and the server is replaced. The sidecar keeps calling the old pod's address.
 - name: stale-endpoints
@@ -202,6 +232,127 @@
   server: {args: [serve, -idle=1s]}
   steps: [call 2x/ 3s 2x/, call -timeout=1s 2x/ 2x/?sleep=3s 2x/, call -grpc -timeout=2s 1x/stream?count=1 2x/stream?count=12]
   reproduced: deadline exceeded
+
+# The application answers some requests with 404, and the client cancels one request.
+- name: healthy-cancel
+  steps: ["call 2x/?status=404#expect=404 10x/ 5x/?status=404#expect=404 1x/?sleep=1s#cancel=300ms 10x/", "rpc 2x/Get 1x/Get?sleep=1s#cancel=300ms 2x/Get"]
+
+# The application answers every second try with 503. The client's sidecar repeats these tries, so the client sees no error.
+- name: retries-hide-errors
+  objects:
+  - kind: VirtualService
+    spec: {http: [{retries: {attempts: 2, retryOn: 5xx}, match: [{port: 7481}], route: [{destination: {host: server, port: {number: 7481}}}]}]}
+  steps: [call 3x/ 20x/flaky]
+  reproduced: " 503 - via_upstream"
+  hidden: true
+  expect: application-error
+
+# The only server fails its readiness probe. A gRPC channel that has worked then gets UNAVAILABLE from its sidecar.
+- name: grpc-unavailable
+  server: {readinessProbe: *readiness}
+  steps: [start rpc -gap=500ms 40x/Get, sleep 3, call 1x/unready]
+  reproduced: " 200 UH "
+  expect: no-healthy-upstream
+
+# After some successes on one gRPC channel, the application answers INTERNAL.
+- name: grpc-internal
+  steps: ["rpc 5x/Get 8x/Get?code=13 3x/Get"]
+  reproduced: 'saw 8 times: grpc-status "13"'
+  expect: application-error
+
+# Some streams of gRPC's library last longer than the VirtualService's timeout.
+- name: grpc-library-timeout
+  objects:
+  - kind: VirtualService
+    spec: {http: [{timeout: 3s, match: [{port: 7485}], route: [{destination: {host: server, port: {number: 7485}}}]}]}
+  steps: ["rpc 2x/Watch?count=2 3x/Watch?count=12"]
+  reproduced: " 200 U[TR] "
+  expect: route-timeout
+
+# The application closes the connection in the middle of a response's body.
+- name: download-cut
+  steps: ["call 2x/download 5x/download?parts=4"]
+  reproduced: 200, then unexpected EOF
+  expect: to-be-named
+
+# The same with a chunked body.
+- name: download-cut-chunked
+  steps: ["call 2x/download?chunked 5x/download?chunked&parts=4"]
+  reproduced: 200, then unexpected EOF
+  expect: to-be-named
+
+# The application sends a 103 and an error in one segment.
+- name: error-after-hints
+  steps: ["call 3x/hints 4x/hints?status=500 3x/hints"]
+  reproduced: "saw 4 times: 500"
+  expect: application-error
+
+# The client calls one Service by its right name, and then by a misspelt name.
+- name: dns-misspelt
+  steps: [call -dns=server 3x/, call -dns=sevrer -gap=500ms 10x/]
+  reproduced: "lookup sevrer.* no such host"
+  expect: to-be-named
+
+# A DestinationRule makes the client's sidecar use TLS, but the server has no sidecar and speaks plain HTTP.
+- name: tls-to-plaintext-port
+  server: &without-sidecar {labels: {sidecar.istio.io/inject: "false"}}
+  objects: &originating [{kind: DestinationRule, spec: {trafficPolicy: {tls: {mode: SIMPLE, insecureSkipVerify: true}}}}]
+  steps: [call 10x/]
+  reproduced: WRONG_VERSION_NUMBER
+  expect: to-be-named
+
+# The client uses TLS, and a DestinationRule makes its sidecar add TLS again.
+- name: tls-in-tls
+  server: *without-sidecar
+  objects: *originating
+  steps: [call -tls 10x/]
+  reproduced: does not look like a TLS handshake
+  expect: to-be-named
+
+# The client asks for an upgrade to another protocol than WebSocket, which its sidecar refuses.
+- name: upgrade-refused
+  steps: ["call 3x/ 5x/#upgrade=SPDY/3.1"]
+  reproduced: " 403 - upgrade_failed"
+  expect: to-be-named
+
+# An AuthorizationPolicy denies one path. The connection has worked for other paths.
+- name: path-denied
+  objects:
+  - kind: AuthorizationPolicy
+    spec: {selector: {matchLabels: {app: server}}, action: DENY, rules: [{to: [{operation: {ports: ["7481"], paths: ["/admin*"]}}]}]}
+  steps: [call 5x/ 5x/admin 5x/]
+  reproduced: " 403 - rbac_access_denied"
+  expect: authorization-denied
+
+# The client's JWT expires while its connection stays open.
+- name: token-expired
+  objects:
+  - kind: RequestAuthentication
+    spec:
+      selector: {matchLabels: {app: server}}
+      jwtRules: [{issuer: login.example, jwks: '{"keys": [{"kty": "oct", "alg": "HS256", "k": "YS1rZXktb25seS1mb3ItdGhlLWp3dC1zY2VuYXJpbyE"}]}'}]
+  steps: ["call 5x/#token=1h 8x/#token=-1h"]
+  reproduced: "saw 8 times: 401 Jwt is expired"
+  expect: to-be-named
+
+# A cookie grows beyond Envoy's limit of 60 KiB for a request's headers.
+- name: headers-too-large
+  steps: ["call 5x/#cookie=1000 5x/#cookie=70000"]
+  reproduced: " 431 DPE "
+  expect: to-be-named
+
+# A forgotten fault injection aborts half of the requests.
+- name: fault-abort
+  objects:
+  - kind: VirtualService
+    spec:
+      http:
+      - match: [{port: 7481}]
+        fault: {abort: {httpStatus: 503, percentage: {value: 50}}}
+        route: [{destination: {host: server, port: {number: 7481}}}]
+  steps: [call 30x/]
+  reproduced: " 503 FI "
+  expect: to-be-named
 
 # The only server behind a gateway fails its readiness probe.
 - name: gateway-no-endpoint

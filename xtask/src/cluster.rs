@@ -137,12 +137,12 @@ pub(crate) fn run_istio_tests(workspace: &Workspace, nodes: u8, content: Cluster
 
 /// Provokes failed requests with a real Istio, and counts each scenario of `testing/failures` as a test.
 pub(crate) fn run_failure_tests(workspace: &Workspace, args: &ScenarioArgs) -> Result<Tally> {
-    run_scenarios(workspace, "failure-tests", Part::Nginx, (2, ClusterContent::Mesh), args)
+    run_scenarios(workspace, "failure-tests", &[Part::Nginx, Part::Musl], (2, ClusterContent::Mesh), args)
 }
 
 /// Deploys real applications with a real Istio, and counts each case of `testing/apps` as a test.
 pub(crate) fn run_app_tests(workspace: &Workspace, args: &ScenarioArgs) -> Result<Tally> {
-    run_scenarios(workspace, "app-tests", Part::Apps, (1, ClusterContent::MeshAndAppImage), args)
+    run_scenarios(workspace, "app-tests", &[Part::Apps], (1, ClusterContent::MeshAndAppImage), args)
 }
 
 /// Runs generated cases with a real Istio, and counts each comparison of a case of `testing/generator` as a test.
@@ -154,14 +154,14 @@ pub(crate) fn run_generated_tests(workspace: &Workspace, args: &ScenarioArgs) ->
             Tally::parse,
         );
     }
-    run_scenarios(workspace, "generated-tests", Part::Istio, (1, ClusterContent::Mesh), args)
+    run_scenarios(workspace, "generated-tests", &[Part::Istio], (1, ClusterContent::Mesh), args)
 }
 
-/// Runs the program `name`, which needs the part `tools`, on the cluster of `args` or on a new one.
+/// Runs the program `name`, which needs the parts `tools`, on the cluster of `args` or on a new one.
 fn run_scenarios(
     workspace: &Workspace,
     name: &str,
-    tools: Part,
+    tools: &[Part],
     (nodes, content): (u8, ClusterContent),
     ScenarioArgs { kubeconfig, flags }: &ScenarioArgs,
 ) -> Result<Tally> {
@@ -169,7 +169,7 @@ fn run_scenarios(
     if flags.iter().any(|flag| flag == "--help" || flag == "-h") {
         return Err(Command::new(program).arg("--help").exec()).with_context(|| format!("cannot start {name}"));
     }
-    setup::ensure(workspace, &[tools])?;
+    setup::ensure(workspace, tools)?;
     let test = |kubeconfig: &Path| {
         test_programs::run_and_count(
             Command::new(&program).arg("--kubeconfig").arg(kubeconfig).args(flags),

@@ -56,6 +56,8 @@ pub(crate) enum Part {
     Store,
     /// A real server for the scenarios of `testing/failures`. Like `Istio`, this part is not in `ALL`.
     Nginx,
+    /// A second C library for the look-ups of `testing/failures`. Like `Istio`, this part is not in `ALL`.
+    Musl,
     /// The image for the cases of `testing/apps`. Like `Istio`, this part is not in `ALL`.
     Apps,
     Helm,
@@ -131,6 +133,7 @@ impl Part {
             Part::Istio => istio::missing(workspace),
             Part::Store => store::missing(workspace),
             Part::Nginx => prebuilt::missing_nginx(workspace),
+            Part::Musl => prebuilt::missing_musl(workspace),
             Part::Apps => apps::missing(workspace),
             Part::Helm => conda_programs::missing(workspace, &conda_programs::HELM),
             Part::Actionlint => conda_programs::missing(workspace, &conda_programs::ACTIONLINT),
@@ -159,6 +162,7 @@ impl Part {
             Part::Istio => istio::install(workspace),
             Part::Store => store::install(workspace),
             Part::Nginx => prebuilt::install_nginx(workspace),
+            Part::Musl => prebuilt::install_musl(workspace),
             Part::Apps => apps::install(workspace),
             Part::Helm => conda_programs::install(workspace, &conda_programs::HELM),
             Part::Actionlint => conda_programs::install(workspace, &conda_programs::ACTIONLINT),

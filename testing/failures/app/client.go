@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -13,7 +14,9 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptrace"
+	"net/url"
 	"os"
+	"os/exec"
 	"regexp"
 	"strconv"
 	"strings"
@@ -28,6 +31,7 @@ type plan struct {
 
 	sync.Mutex
 	ok, failedFirst, failedLater int
+	lastWorked                   bool
 	failures                     map[string]int
 }
 
@@ -66,6 +70,7 @@ var addresses = regexp.MustCompile(`Post "[^"]*": |[0-9.]+:[0-9]+(->)?`)
 func (p *plan) note(failure string, reused bool) {
 	p.Lock()
 	defer p.Unlock()
+	p.lastWorked = failure == ""
 	switch {
 	case failure == "":
 		if p.ok++; p.ok == 1 {
@@ -77,7 +82,7 @@ func (p *plan) note(failure string, reused bool) {
 	default:
 		p.failedFirst++
 	}
-	failure = addresses.ReplaceAllString(failure, "")
+	failure = strings.Join(strings.Fields(addresses.ReplaceAllString(failure, "")), " ")
 	if p.failures[failure]++; p.failures[failure] <= 3 {
 		logLine("failure (reused connection: %v): %s", reused, failure)
 	}
@@ -87,16 +92,20 @@ func (p *plan) report() {
 	for failure, count := range p.failures {
 		fmt.Printf("saw %d times: %s\n", count, failure)
 	}
-	fmt.Printf("ok=%d failed=%d on_first_request=%d on_later_request=%d\n",
-		p.ok, p.failedFirst+p.failedLater, p.failedFirst, p.failedLater)
+	fmt.Printf("ok=%d failed=%d on_first_request=%d on_later_request=%d last_worked=%v\n",
+		p.ok, p.failedFirst+p.failedLater, p.failedFirst, p.failedLater, p.lastWorked)
 }
 
-// dial connects to a Service. The kubelet provides its address, so no scenario depends on DNS.
-func dial(ctx context.Context, service string, port int) (net.Conn, error) {
+// addressOf returns the address of a Service. The kubelet provides it, so only the scenarios about DNS depend on DNS.
+func addressOf(service string) string {
 	host := os.Getenv(strings.ToUpper(service) + "_SERVICE_HOST")
 	if host == "" {
 		log.Fatalf("this namespace has no Service `%s`", service)
 	}
+	return host
+}
+
+func dial(ctx context.Context, host string, port int) (net.Conn, error) {
 	return (&net.Dialer{KeepAlive: -1}).DialContext(ctx, "tcp4", net.JoinHostPort(host, strconv.Itoa(port)))
 }
 
@@ -111,19 +120,22 @@ func call(args []string) {
 	gatewayPort := p.Int("port", 0, "call this port of the gateway, instead of 80 or 443")
 	secure := p.Bool("tls", false, "use HTTPS, and accept any certificate")
 	old := p.Bool("http10", false, "use HTTP/1.0")
+	name := p.String("dns", "", "call the Service with this name, and find its address in DNS")
 	p.Parse(args)
 
-	service, port, contentType := "server", httpPort, "application/octet-stream"
+	scheme, port, publicPort := "http", httpPort, 80
 	if *grpc {
-		port, contentType = grpcPort, "application/grpc"
+		port = grpcPort
+	} else if *secure {
+		scheme, port, publicPort = "https", tlsPort, 443
 	}
-	origin := fmt.Sprintf("http://server:%d", port)
-	if *secure {
-		service, port, origin = "gateway", cmp.Or(*gatewayPort, 443), "https://"+*host
-	} else if *host != "" {
-		service, port, origin = "gateway", cmp.Or(*gatewayPort, 80), "http://"+*host
+	address, authority := *name, fmt.Sprintf("%s:%d", cmp.Or(*name, "server"), port)
+	if *host != "" {
+		address, authority, port = addressOf("gateway"), *host, cmp.Or(*gatewayPort, publicPort)
+	} else if address == "" {
+		address = addressOf("server")
 	}
-	connect := func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx, service, port) }
+	connect := func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx, address, port) }
 	var running sync.WaitGroup
 	for range *workers {
 		transport := &http.Transport{
@@ -141,7 +153,7 @@ func call(args []string) {
 		running.Add(1)
 		go func() {
 			defer running.Done()
-			p.follow(func(path string) (string, bool) { return post(sender, origin+path, contentType, *p.timeout) })
+			p.follow(func(path string) (string, bool) { return post(sender, scheme+"://"+authority+path, *grpc, *p.timeout) })
 		}()
 		time.Sleep(*stagger)
 	}
@@ -165,16 +177,42 @@ func (connect http10) RoundTrip(request *http.Request) (*http.Response, error) {
 	return http.ReadResponse(bufio.NewReader(conn), request)
 }
 
-// post sends one POST. Unlike a GET, a POST is not silently repeated by Go's transport.
-func post(transport http.RoundTripper, url, contentType string, timeout time.Duration) (failure string, reused bool) {
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+// post sends one POST. Unlike a GET, a POST is not silently repeated by Go's transport. The URL's fragment has options:
+//
+//	cookie=BYTES  send a cookie of this size
+//	token=1h      send a JWT that expires after this time
+//	upgrade=NAME  ask for an upgrade to this protocol
+//	expect=404    count this status as a success
+//	cancel=100ms  cancel the request after this time, and count that as a success
+func post(sender http.RoundTripper, address string, grpc bool, timeout time.Duration) (failure string, reused bool) {
+	address, fragment, _ := strings.Cut(address, "#")
+	options, err := url.ParseQuery(fragment)
+	must(err)
+	ctx, cancel := withLimits(timeout, options)
 	defer cancel()
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(c httptrace.GotConnInfo) { reused = c.Reused }})
-	request, err := http.NewRequestWithContext(ctx, "POST", url, strings.NewReader("\x00\x00\x00\x00\x00"))
+	request, err := http.NewRequestWithContext(ctx, "POST", address, strings.NewReader("\x00\x00\x00\x00\x00"))
 	must(err)
-	request.Header.Set("Content-Type", contentType)
-	response, err := transport.RoundTrip(request)
-	if err != nil {
+	request.Header.Set("Content-Type", "application/octet-stream")
+	if grpc {
+		request.Header.Set("Content-Type", "application/grpc")
+	}
+	if size, err := strconv.Atoi(options.Get("cookie")); err == nil {
+		request.Header.Set("Cookie", "cart="+strings.Repeat("a", size))
+	}
+	if life, err := time.ParseDuration(options.Get("token")); err == nil {
+		request.Header.Set("Authorization", "Bearer "+token(life))
+	}
+	if protocol := options.Get("upgrade"); protocol != "" {
+		request.Header.Set("Connection", "Upgrade")
+		request.Header.Set("Upgrade", protocol)
+		request.Body, request.ContentLength = http.NoBody, 0
+	}
+	response, err := sender.RoundTrip(request)
+	if err != nil && errors.Is(ctx.Err(), context.Canceled) {
+		logLine("cancelled on purpose")
+		return "", reused
+	} else if err != nil {
 		return err.Error(), reused
 	}
 	defer response.Body.Close()
@@ -183,12 +221,41 @@ func post(transport http.RoundTripper, url, contentType string, timeout time.Dur
 	switch {
 	case err != nil:
 		failure = fmt.Sprintf("%d, then %v", response.StatusCode, err)
-	case response.StatusCode != http.StatusOK:
+	case strconv.Itoa(response.StatusCode) != cmp.Or(options.Get("expect"), "200"):
 		failure = fmt.Sprintf("%d %.300s", response.StatusCode, body)
-	case contentType == "application/grpc" && grpcStatus != "0":
+	case grpc && grpcStatus != "0":
 		failure = fmt.Sprintf("grpc-status %q %s", grpcStatus, response.Header.Get("Grpc-Message"))
 	}
 	return failure, reused
+}
+
+// withLimits returns the context of one request. It ends at the timeout, or at the time of the option `cancel`.
+func withLimits(timeout time.Duration, options url.Values) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	if after, err := time.ParseDuration(options.Get("cancel")); err == nil {
+		time.AfterFunc(after, cancel)
+	}
+	return ctx, cancel
+}
+
+// lookUp resolves names, with Go's own resolver or with that of a C library.
+func lookUp(args []string) {
+	p := newPlan("lookup")
+	library := p.String("with", "go", "the resolver: go, glibc or musl")
+	p.Parse(args)
+	p.follow(func(name string) (string, bool) {
+		ctx, cancel := context.WithTimeout(context.Background(), *p.timeout)
+		defer cancel()
+		if *library == "go" {
+			if _, err := net.DefaultResolver.LookupHost(ctx, name); err != nil {
+				return err.Error(), false
+			}
+		} else if output, err := exec.CommandContext(ctx, "/programs/lookup-"+*library, name).CombinedOutput(); err != nil {
+			return fmt.Sprintf("lookup %s: %s (%v)", name, output, err), false
+		}
+		return "", false
+	})
+	p.report()
 }
 
 // talk behaves like a database client: it keeps one connection, and opens another one after an error.
@@ -208,7 +275,7 @@ func talk(args []string) {
 		if !reused {
 			ctx, cancel := context.WithTimeout(context.Background(), *p.timeout)
 			defer cancel()
-			if conn, err = dial(ctx, "server", tcpPort); err != nil {
+			if conn, err = dial(ctx, addressOf("server"), tcpPort); err != nil {
 				return err.Error(), false
 			}
 			opened = time.Now()

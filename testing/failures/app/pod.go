@@ -123,7 +123,7 @@ func tap([]string) {
 }
 
 func ofScenario(port uint16) bool {
-	return port >= httpPort && port <= tcpPort || port == 15001 || port == 15006
+	return port >= httpPort && port <= rpcPort || port == 15001 || port == 15006
 }
 
 // describe names a payload: the first line of HTTP/1 with an error's body, a TLS record, or HTTP/2 frames.

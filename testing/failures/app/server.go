@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"flag"
 	"fmt"
 	"io"
@@ -10,7 +11,9 @@ import (
 	"net/http"
 	"os"
 	"strconv"
+	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 )
 
@@ -32,6 +35,18 @@ func serve(args []string) {
 	routes.HandleFunc("/stream", stream)
 	routes.HandleFunc("/crash", func(http.ResponseWriter, *http.Request) { os.Exit(137) })
 	routes.HandleFunc("/grow", grow)
+	routes.HandleFunc("/download", download)
+	routes.HandleFunc("/hints", hintThenAnswer)
+	routes.HandleFunc("/freeze", func(http.ResponseWriter, *http.Request) {
+		time.AfterFunc(100*time.Millisecond, func() { syscall.Kill(os.Getpid(), syscall.SIGSTOP) })
+	})
+	var tries atomic.Int64
+	routes.HandleFunc("/flaky", func(w http.ResponseWriter, r *http.Request) {
+		io.Copy(io.Discard, r.Body)
+		if tries.Add(1)%2 == 1 {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+	})
 	routes.HandleFunc("/unready", func(http.ResponseWriter, *http.Request) { unready.Store(true) })
 	server := http.Server{Handler: routes, IdleTimeout: *idle, Protocols: new(http.Protocols)}
 	server.Protocols.SetHTTP1(true)
@@ -39,6 +54,11 @@ func serve(args []string) {
 	go server.Serve(listen(*bind, httpPort))
 	go server.Serve(listen(*bind, grpcPort))
 	go echo(listen(*bind, tcpPort))
+	pair, err := tls.X509KeyPair(selfSigned())
+	must(err)
+	go http.Serve(tls.NewListener(listen(*bind, tlsPort), &tls.Config{Certificates: []tls.Certificate{pair}}), routes)
+	rpcServer := newRPCServer()
+	go rpcServer.Serve(listen(*bind, rpcPort))
 	go http.Serve(listen("", readyPort), http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		if unready.Load() {
 			w.WriteHeader(http.StatusServiceUnavailable)
@@ -50,7 +70,11 @@ func serve(args []string) {
 	if *drain {
 		limit, cancel := context.WithTimeout(context.Background(), 25*time.Second)
 		defer cancel()
+		context.AfterFunc(limit, rpcServer.Stop)
+		var stopping sync.WaitGroup
+		stopping.Go(rpcServer.GracefulStop)
 		server.Shutdown(limit)
+		stopping.Wait()
 	}
 }
 
@@ -75,6 +99,35 @@ func stream(w http.ResponseWriter, r *http.Request) {
 		time.Sleep(500 * time.Millisecond)
 	}
 	w.Header().Set(http.TrailerPrefix+"Grpc-Status", "0")
+}
+
+// download has ten parts of 50 kB, with a Content-Length unless the query has `chunked`. It sends only `parts` of them,
+// and then closes the connection.
+func download(w http.ResponseWriter, r *http.Request) {
+	io.Copy(io.Discard, r.Body)
+	if !r.URL.Query().Has("chunked") {
+		w.Header().Set("Content-Length", "500000")
+	}
+	parts := number(r, "parts", 10)
+	for range min(parts, 10) {
+		w.Write(make([]byte, 50000))
+		w.(http.Flusher).Flush()
+		time.Sleep(100 * time.Millisecond)
+	}
+	if parts < 10 {
+		panic(http.ErrAbortHandler)
+	}
+}
+
+// hintThenAnswer writes a 103 and the final `status` in one segment.
+func hintThenAnswer(w http.ResponseWriter, r *http.Request) {
+	io.Copy(io.Discard, r.Body)
+	conn, _, err := http.NewResponseController(w).Hijack()
+	must(err)
+	defer conn.Close()
+	status := number(r, "status", http.StatusOK)
+	fmt.Fprintf(conn, "HTTP/1.1 103 Early Hints\r\nLink: </a.css>; rel=preload\r\n\r\n"+
+		"HTTP/1.1 %d %s\r\nConnection: close\r\nContent-Length: 2\r\n\r\n..", status, http.StatusText(status))
 }
 
 // grow uses 256 MB of memory, which exceeds the limit of the container in the scenario `oom-kill`.

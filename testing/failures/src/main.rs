@@ -21,6 +21,7 @@ use crate::trial::{CLIENT_OUTPUT, Trial};
 /// Provoke failed requests, and check what `why` reports
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask cluster test-failures")]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 struct Options {
     /// Run only these scenarios of testing/failures/scenarios.yaml [default: all]
     scenarios: Vec<String>,
@@ -39,6 +40,9 @@ struct Options {
     /// Write logs, answers and tapes to this folder [default: target/failures]
     #[arg(long, value_name = "FOLDER")]
     out: Option<PathBuf>,
+    /// Use the running daemons, instead of restarting them with the program of this checkout
+    #[arg(long, conflicts_with_all = ["tapes", "keep_tapes"])]
+    keep_daemons: bool,
     /// Record the tape of each node, and cut out the part of each scenario
     #[arg(long)]
     tapes: bool,
@@ -66,7 +70,9 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
         }
     }
     let has_tapes = options.tapes || options.keep_tapes;
-    cluster.replace_daemons(has_tapes)?;
+    if !options.keep_daemons {
+        cluster.replace_daemons(has_tapes)?;
+    }
     let (mut tally, parts) = run_in_lanes(&scenarios, options.lanes, |scenario, tally, parts| {
         tally.run_item(&scenario.name, || {
             let trial = Trial::new(&cluster, scenario, options.healthy)?;
@@ -102,6 +108,16 @@ fn copy_programs(cluster: &TestCluster<'_>) -> Result<()> {
     let mut go = Command::new("go");
     go.current_dir(sources.join("app")).env("GOWORK", "off").env("CGO_ENABLED", "0");
     shell::run(go.args(["build", "-trimpath", "-buildvcs=false", "-o"]).arg(programs.join("app")))?;
+    let compile = |name: &str| {
+        let mut compiler = Command::new("cc");
+        compiler.args(["-static", "-o"]).arg(programs.join(name)).arg(sources.join("lookup.c"));
+        compiler
+    };
+    // The linker warns that getaddrinfo may load modules. Those for files and DNS are built in since glibc 2.34.
+    shell::read_output(&mut compile("lookup-glibc"))?;
+    let musl = cluster.workspace.tools().join("musl");
+    let parts = ["crt1.o", "crti.o", "libc.a", "crtn.o"].map(|file| musl.join("lib").join(file));
+    shell::run(compile("lookup-musl").args(["-nostdinc", "-nostdlib", "-I"]).arg(musl.join("include")).args(parts))?;
     let nginx = [cluster.workspace.tools().join("nginx"), sources.join("nginx.conf")];
     shell::run(Command::new("cp").arg("-r").args(nginx).arg(&programs))?;
     // The applications do not run as root.

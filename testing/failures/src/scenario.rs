@@ -16,9 +16,11 @@ pub(crate) struct Scenario {
     client: Map<String, Value>,
     server: Map<String, Value>,
     pub(crate) gateway: Option<GatewayCase>,
-    objects: Vec<IstioObject>,
+    objects: Vec<ScenarioObject>,
     pub(crate) steps: Vec<String>,
     pub(crate) reproduced: Option<String>,
+    /// Whether the failure is hidden from the client, so that all its requests must succeed.
+    pub(crate) hidden: bool,
     pub(crate) expect: Option<String>,
     pub(crate) also: Vec<String>,
 }
@@ -39,8 +41,10 @@ pub(crate) struct GatewayCase {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct IstioObject {
+struct ScenarioObject {
     kind: String,
+    /// The default is `server`.
+    name: Option<String>,
     spec: Value,
 }
 
@@ -79,22 +83,23 @@ impl Scenario {
     pub(crate) fn shared_objects(&self) -> Result<Value> {
         let mut list: Value = serde_saphyr::from_str(include_str!("../namespace.yaml"))?;
         let items = list["items"].as_array_mut().context("namespace.yaml has no items")?;
-        for IstioObject { kind, spec } in &self.objects {
-            let (group, mut full_spec) = match kind.as_str() {
-                "DestinationRule" => ("networking", json!({ "host": "server", "exportTo": ["."] })),
+        for ScenarioObject { kind, name, spec } in &self.objects {
+            const NETWORKING: &str = "networking.istio.io/v1";
+            let (version, mut full_spec) = match kind.as_str() {
+                "DestinationRule" => (NETWORKING, json!({ "host": "server", "exportTo": ["."] })),
                 "VirtualService" if self.gateway.is_some() => {
-                    ("networking", json!({ "hosts": ["@HOST@"], "gateways": ["shop"], "exportTo": ["."] }))
+                    (NETWORKING, json!({ "hosts": ["@HOST@"], "gateways": ["shop"], "exportTo": ["."] }))
                 }
-                "VirtualService" => ("networking", json!({ "hosts": ["server"], "exportTo": ["."] })),
-                _ => ("security", json!({})),
+                "VirtualService" => (NETWORKING, json!({ "hosts": ["server"], "exportTo": ["."] })),
+                "ServiceEntry" | "Sidecar" => (NETWORKING, json!({})),
+                "EnvoyFilter" => ("networking.istio.io/v1alpha3", json!({})),
+                "Service" => ("v1", json!({})),
+                "NetworkPolicy" => ("networking.k8s.io/v1", json!({})),
+                _ => ("security.istio.io/v1", json!({})),
             };
-            for (key, value) in spec.as_object().into_iter().flatten() {
-                full_spec[key] = value.clone();
-            }
-            let version = format!("{group}.istio.io/v1");
-            items.push(json!({
-                "apiVersion": version, "kind": kind, "metadata": { "name": "server" }, "spec": full_spec,
-            }));
+            add_fields(&mut full_spec, spec);
+            let metadata = json!({ "name": name.as_deref().unwrap_or("server") });
+            items.push(json!({ "apiVersion": version, "kind": kind, "metadata": metadata, "spec": full_spec }));
         }
         Ok(list)
     }
@@ -110,10 +115,19 @@ impl Scenario {
             pod["metadata"]["labels"]["sidecar.istio.io/inject"] = json!("false");
         }
         for (key, value) in settings {
-            let parent = if key == "annotations" { &mut pod["metadata"] } else { &mut pod["spec"]["containers"][0] };
-            parent[key] = value.clone();
+            match key.as_str() {
+                "annotations" | "labels" => add_fields(&mut pod["metadata"][key], value),
+                "pod" => add_fields(&mut pod["spec"], value),
+                _ => pod["spec"]["containers"][0][key] = value.clone(),
+            }
         }
         Ok(deployment)
+    }
+}
+
+fn add_fields(object: &mut Value, fields: &Value) {
+    for (key, value) in fields.as_object().into_iter().flatten() {
+        object[key] = value.clone();
     }
 }
 

@@ -81,8 +81,8 @@ impl<'a> Trial<'a> {
     pub(crate) fn ask_why(&self) -> Result<[Vec<Value>; 2]> {
         let ask = |side: &str| {
             let answer = self.ask_about(side)?;
-            // A gateway that fails from the start never calls the server.
-            let may_be_unused = side == "server" && self.scenario.gateway.is_some();
+            // A call that fails from the start may never reach the server.
+            let may_be_unused = side == "server" && self.scenario.expect.is_some();
             ensure!(answer["flows"] != 0 || may_be_unused, "`why` knows no flow of the {side}");
             answer["troubles"].as_array().cloned().context("the answer of `why` has no troubles")
         };
@@ -133,7 +133,7 @@ impl<'a> Trial<'a> {
 
     fn run_step(&self, words: &[&str], clients: &mut Vec<ChildProcess>) -> Result<()> {
         match *words {
-            ["call" | "talk", ..] => wait_for_client(&mut self.start_client(words)?)?,
+            ["call" | "talk" | "rpc" | "lookup", ..] => wait_for_client(&mut self.start_client(words)?)?,
             ["start", ref args @ ..] => {
                 let successes = || self.read(CLIENT_OUTPUT).matches("first success").count();
                 let before = successes();
@@ -172,14 +172,15 @@ impl<'a> Trial<'a> {
         let output = self.read(CLIENT_OUTPUT);
         let counts = output.split_whitespace().filter_map(|word| word.strip_prefix("failed=")?.parse::<u64>().ok());
         let failed = counts.reduce(|sum, count| sum + count).context("no client printed a summary")?;
-        match &self.scenario.reproduced {
-            None => ensure!(failed == 0, "not reproduced: {failed} requests failed, but all must succeed"),
-            Some(pattern) => {
-                let logs = [CLIENT_OUTPUT, "client.log", "server.log", "gateway.log", "pods.json"];
-                let logs = logs.map(|file| self.read(file));
-                ensure!(failed > 0, "not reproduced: no request failed");
-                ensure!(Regex::new(pattern)?.is_match(&logs.concat()), "not reproduced: no log has `{pattern}`");
-            }
+        if self.scenario.reproduced.is_none() || self.scenario.hidden {
+            ensure!(failed == 0, "not reproduced: {failed} requests failed, but all must succeed");
+        } else {
+            ensure!(failed > 0, "not reproduced: no request failed");
+        }
+        if let Some(pattern) = &self.scenario.reproduced {
+            let logs = [CLIENT_OUTPUT, "client.log", "server.log", "gateway.log", "pods.json"];
+            let logs = logs.map(|file| self.read(file));
+            ensure!(Regex::new(pattern)?.is_match(&logs.concat()), "not reproduced: no log has `{pattern}`");
         }
         if self.scenario.has_fix() {
             let summary = output.lines().next_back().unwrap_or_default();
