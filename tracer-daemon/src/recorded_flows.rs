@@ -31,6 +31,7 @@ pub(crate) fn to_failure(mut flow: FlowRecord, reason: Reason) -> FlowRecord {
         details: "It was idle for 50 ms.".to_owned(),
         server_pod: None,
         push_again: None,
+        gap: None,
         fix: None,
     };
     FlowRecord { scope: VerdictScope::Failure, revises: None, symptom: None, failure: Some(Box::new(failure)), ..flow }

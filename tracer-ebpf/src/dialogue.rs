@@ -6,10 +6,11 @@ use aya_ebpf::programs::SkBuffContext;
 use tracer_common::dialogue::{Dialogue, TICK_SHIFT, crossing, protocol};
 use tracer_common::direction::{RECEIVED, SENT};
 
-use crate::answers::{self, ticks_since};
+use crate::answers::{Payload, ticks_since};
 use crate::live_sockets::TrackedSocket;
 use crate::packet::{ReadPacket, TcpSegment, starts_http2};
 use crate::ring::{self, SharedWord};
+use crate::{http1, http2, waits};
 
 /// The last reading of the clock: the time in ticks in the upper half, and its jiffy in the lower half.
 static CLOCK: SharedWord = SharedWord::new(0);
@@ -53,13 +54,16 @@ pub fn follow_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: 
     let now = coarse_ticks();
     let begins_turn = note_turn(&mut socket.dialogue, segment.length, direction, now);
     let is_in_order = is_first || segment.sequence == expected;
-    if socket.dialogue.protocol == protocol::UNKNOWN && begins_turn {
-        detect_protocol(ctx, socket, segment, direction);
+    if begins_turn {
+        socket.reader.turn_start = segment.sequence;
+        if socket.dialogue.protocol == protocol::UNKNOWN {
+            detect_protocol(ctx, socket, segment, direction);
+        }
     }
-    let payload = answers::Payload { ctx, segment, direction, now, begins_turn, is_in_order, is_first };
-    match socket.dialogue.protocol {
-        protocol::HTTP1 => answers::follow_http1(&payload, socket),
-        protocol::HTTP2 => answers::follow_http2(&payload, socket),
+    let mut payload = Payload { ctx, socket, segment, direction, now, begins_turn };
+    match payload.socket.dialogue.protocol {
+        protocol::HTTP1 => http1::follow(&mut payload, is_in_order),
+        protocol::HTTP2 => http2::follow(&mut payload, is_in_order, is_first),
         _ => {}
     }
 }
@@ -108,7 +112,7 @@ fn detect_protocol(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: Tcp
     let found = match bytes {
         _ if is_http2_start => protocol::HTTP2,
         [0x16 | 0x17, 3, 0..=4, ..] => protocol::TLS,
-        [a, b, c, d, ..] if answers::is_method([a, b, c, d]) => protocol::HTTP1,
+        [a, b, c, d, ..] if http1::is_method([a, b, c, d]) => protocol::HTTP1,
         // The request arrived before the socket existed (trap 18).
         [b'H', b'T', b'T', b'P', ..] if is_from_start => protocol::HTTP1,
         // HEADERS with END_HEADERS on a client's stream, whose first field is a method or scheme of HPACK's static table.
@@ -149,6 +153,9 @@ pub fn follow_fin(socket: &mut TrackedSocket, segment: TcpSegment, direction: u3
     let unacknowledged = socket.reader.expected[SENT as usize].wrapping_sub(segment.acknowledgement) as i32;
     if direction == RECEIVED && dialogue.speaker == SENT as u8 + 1 && unacknowledged > 0 {
         dialogue.crossing = crossing::UNACKNOWLEDGED;
+    }
+    if dialogue.client == dialogue.fin_direction {
+        waits::note_client_close(socket, now);
     }
 }
 

@@ -386,6 +386,12 @@ pub fn is_socket_alive_by_ports(address: u64, socket: &SocketInfo) -> bool {
     }
 }
 
+/// Returns the sequence numbers up to which the TCP socket at `address` has received, and its process has read.
+#[inline(always)]
+pub fn read_progress(address: u64) -> Option<(u32, u32)> {
+    Some((read_at_address(address, &TCP_SOCK__RCV_NXT)?, read_at_address(address, &TCP_SOCK__COPIED_SEQ)?))
+}
+
 /// Reads a field of the structure at `address`. This needs a helper, because the verifier sees a plain number instead
 /// of a typed pointer. Returns `None` if this kernel has no such field or the address is invalid.
 #[inline(always)]

@@ -101,14 +101,26 @@ pub struct TrackedSocket {
 #[derive(Clone, Copy)]
 #[repr(C)]
 pub struct PayloadReader {
+    /// The bytes so far of an HTTP/2 frame header that is split.
+    pub split_header: [u64; 2],
     /// The sequence number after the last new payload.
     pub expected: [u32; 2],
-    /// The sequence number of the next HTTP/2 frame.
+    /// The sequence number of the next HTTP/2 frame, or of the next byte to read of an HTTP/1 response.
     pub next_frame: [u32; 2],
-    /// The number of the client's latest HTTP/2 stream.
+    /// The sequence number at which the current turn began.
+    pub turn_start: u32,
+    /// The number of the client's latest HTTP/2 stream, and of the stream that ended last.
     pub last_stream: u32,
-    /// Time of the latest HTTP/1 request, in ticks.
+    pub last_ended: u32,
+    /// Time of the latest HTTP/1 request, in ticks. In HTTP/2, the time since which no waiting stream got an answer.
     pub asked_at: u32,
+    /// The bytes at the end of the server's current frame that the daemon still needs.
+    pub unsent: u32,
+    /// The next `AnswerBody::serial`.
+    pub serial: u32,
+    /// Counts the complete HTTP/2 requests, and those of them whose response has begun.
+    pub asked: u16,
+    pub begun: u16,
     /// The digits so far of a status line that is split, and the number of its bytes so far.
     pub status: u16,
     pub status_length: u8,
@@ -116,7 +128,23 @@ pub struct PayloadReader {
     pub is_ending: u8,
     /// 1 if `next_frame` is unknown.
     pub has_lost_frames: [u8; 2],
-    padding: [u8; 2],
+    /// 1 if a waiting HTTP/1 request is HEAD.
+    pub has_head_request: u8,
+    /// What follows the current HTTP/1 head: a value of `answer_part`.
+    pub after_head: u8,
+    pub watch: Watch,
+}
+
+/// What the scans for waiting requests remember of a socket. Times are in ticks.
+#[derive(Clone, Copy)]
+#[repr(C)]
+pub struct Watch {
+    /// The sequence number up to which the process had read at the last scan.
+    pub read_to: u32,
+    /// Since when the process has left payload unread without reading any, or 0.
+    pub unread_since: u32,
+    /// Time of the last report, or 0.
+    pub reported_at: u32,
 }
 
 /// The retransmissions of the oldest unacknowledged byte.
@@ -388,6 +416,12 @@ pub fn map_pointers() -> [*mut c_void; 3] {
         (&raw const OVERFLOW).cast_mut().cast(),
         (&raw const OLDER_SOCKETS).cast_mut().cast(),
     ]
+}
+
+/// Returns whether `OVERFLOW` and `OLDER_SOCKETS` have entries. Iterating over an empty hash map still costs time.
+#[inline(always)]
+pub fn has_hashed_sockets() -> [bool; 2] {
+    [OVERFLOW_COUNT.read() != 0, OLDER_COUNT.read() != 0]
 }
 
 /// Recent sockets that `connection::adopt_sender` could not track, by the low bits of their cookies. Their later packets cost one

@@ -10,7 +10,9 @@
 //!   missed if a hook fires while its program is already running on the same CPU, because the kernel then skips the
 //!   program. The next hook that sees the socket reports the missed event.
 //! - `first_bytes`: the programs on the root cgroup, which read the first payload of a connection.
-//! - `dialogue`, `answers`: what these programs do with later packets: note who spoke when, and find HTTP errors.
+//! - `dialogue`: what these programs do with later packets: note who spoke when.
+//! - `answers`, `http1`, `http2`: follow the answers on plaintext HTTP connections, and report errors.
+//! - `waits`: requests that wait for their answer.
 //! - `drops`: packets that the kernel discards.
 //! - `socket_scan`: sockets that were open before the probes started, and sockets whose close the kernel did not
 //!   report.
@@ -29,6 +31,8 @@ mod connection;
 mod dialogue;
 mod drops;
 mod first_bytes;
+mod http1;
+mod http2;
 mod kernel_structs;
 mod live_sockets;
 mod packet;
@@ -36,6 +40,7 @@ mod ring;
 mod scope;
 mod socket_scan;
 mod tracepoints;
+mod waits;
 
 use aya_ebpf::Global;
 

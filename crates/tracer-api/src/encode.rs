@@ -128,7 +128,7 @@ impl Record {
             bytes_sent: *bytes_sent,
             bytes_received: *bytes_received,
             syn_retransmits: *syn_retransmits,
-            repeated: failure.as_ref().filter(|failure| failure.count > 1).map(|failure| RepeatedFlows {
+            repeated: failure.as_ref().filter(|failure| failure.count != 1).map(|failure| RepeatedFlows {
                 count: failure.count,
                 since: epoch.at(failure.since),
                 various: Vec::new(),
@@ -149,6 +149,7 @@ impl From<&engine::Failure> for Failure {
     fn from(failure: &engine::Failure) -> Self {
         let engine::Failure {
             count: _,
+            gap,
             since: _,
             status,
             grpc_status,
@@ -160,6 +161,7 @@ impl From<&engine::Failure> for Failure {
             push_again,
         } = failure;
         Self {
+            gap: gap.map(|gap| gap.code().into()),
             status: *status,
             grpc_status: *grpc_status,
             written_by: written_by.map(|component| component.code().into()),

@@ -202,7 +202,8 @@ pub struct Candidate {
 /// connections, or the record is a summary for an OpenTelemetry collector.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RepeatedFlows {
-    /// The number of flows, including the one that the record's other fields describe.
+    /// The number of flows, including the one that the record's other fields describe. In a failure, it is the
+    /// number of requests, and 0 if the record has only a gap or news of requests that an earlier record has counted.
     pub count: u64,
     /// Time of the first flow. The record's `time` is the time of the last one.
     #[serde(with = "crate::record::time")]
@@ -215,6 +216,10 @@ pub struct RepeatedFlows {
 /// How a request failed.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Failure {
+    /// Set if no request is known to have failed, but one may have: `grpc-status` or `long-wait` (`docs/gaps.md`). The
+    /// record then has the class and reason of its flow, and counts no request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gap: Option<Code>,
     /// The HTTP status that the client got. Null if the connection or the stream ended without one.
     pub status: Option<u16>,
     /// gRPC's status, if it could be read.
@@ -409,12 +414,18 @@ impl Record {
     pub fn has_problem(&self) -> bool {
         // A pool or a check of the port opens connections and never uses them.
         let is_unused = self.reason.as_deref() == Some(Reason::NoPayload.code());
-        (matches!(&*self.class, "rejected" | "undetermined") && !is_unused) || self.symptom.is_some()
+        (matches!(&*self.class, "rejected" | "undetermined") && !is_unused && self.gap().is_none())
+            || self.symptom.is_some()
+    }
+
+    /// Returns the code of the gap, if the record only says that something could not be seen.
+    pub fn gap(&self) -> Option<&str> {
+        self.failure.as_ref()?.gap.as_deref()
     }
 
     /// Returns the number of flows that this record stands for, or of requests if it is a failure.
     pub fn flow_count(&self) -> u64 {
-        self.repeated.as_ref().map_or(1, |repeated| repeated.count.max(1))
+        self.repeated.as_ref().map_or(1, |repeated| repeated.count.max(u64::from(!self.is_failure())))
     }
 }
 

@@ -1,5 +1,5 @@
-//! The wire format of what happens on a connection after its first bytes: error answers, stalls, and the summary that
-//! the close of a socket carries.
+//! The wire format of what happens on a connection after its first bytes: error answers, waits, stalls, and the summary
+//! that the close of a socket carries.
 
 /// Times in this module are *ticks*: the kernel's monotonic time in nanoseconds, shifted right by this many bits and cut
 /// to 32 bits. A tick is about a millisecond, and the count wraps after 52 days. The time 0 means "never".
@@ -15,6 +15,8 @@ pub const UNKNOWN_TICKS: u32 = u32::MAX;
 #[repr(C, align(8))]
 #[derive(Clone, Copy)]
 pub struct Dialogue {
+    /// The bytes that remain of an HTTP/1 body or of its current chunk.
+    pub body_left: u64,
     /// Time of the last new payload.
     pub spoke_at: u32,
     /// Time at which the current turn began.
@@ -51,7 +53,9 @@ pub struct Dialogue {
     pub repeats: u8,
     /// 1 if the first HTTP request has its answer.
     pub has_answered: u8,
-    pub padding: [u8; 5],
+    /// A value of [`answer_part`].
+    pub answer_part: u8,
+    pub padding: [u8; 4],
 }
 
 impl Dialogue {
@@ -78,8 +82,55 @@ pub mod crossing {
     pub const AFTER_FIN: u8 = 2;
 }
 
+/// Values of `Dialogue::answer_part`: the part of an HTTP/1 response that the next byte belongs to.
+pub mod answer_part {
+    /// The last response is complete, or its end cannot be known.
+    pub const NONE: u8 = 0;
+    pub const STATUS: u8 = 1;
+    pub const LINE_START: u8 = 2;
+    /// The value of `content-length`.
+    pub const LENGTH: u8 = 3;
+    pub const LINE_REST: u8 = 4;
+    pub const BODY: u8 = 5;
+    pub const CHUNK_SIZE: u8 = 6;
+    pub const CHUNK_EXTENSION: u8 = 7;
+    pub const CHUNK: u8 = 8;
+}
+
+/// The types and flags of HTTP/2 frames (RFC 9113, section 6).
+pub mod frame {
+    pub const DATA: u8 = 0;
+    pub const HEADERS: u8 = 1;
+    pub const RST_STREAM: u8 = 3;
+    pub const SETTINGS: u8 = 4;
+    pub const PUSH_PROMISE: u8 = 5;
+    pub const PING: u8 = 6;
+    pub const GOAWAY: u8 = 7;
+    pub const WINDOW_UPDATE: u8 = 8;
+    pub const CONTINUATION: u8 = 9;
+    /// No type of HTTP/2. It marks further bytes of the frame in the previous event.
+    pub const REST: u8 = 0xff;
+
+    pub const END_STREAM: u8 = 0x01;
+    pub const END_HEADERS: u8 = 0x04;
+    pub const PADDED: u8 = 0x08;
+    pub const PRIORITY: u8 = 0x20;
+}
+
+/// Bits of `AnswerBody::state`. They describe the time before the answer.
+pub mod answer_state {
+    /// The connection has had no answer.
+    pub const FIRST: u8 = 1;
+    /// The stream has had the head of its response.
+    pub const BEGUN: u8 = 2;
+    /// The stream has ended, so nobody waits for this frame.
+    pub const ENDED: u8 = 4;
+    /// The server has sent GOAWAY.
+    pub const DRAINING: u8 = 8;
+}
+
 /// Body of [`crate::kind::ANSWER`]. It is followed by `length` bytes: the start of an HTTP/1 response with a status of
-/// 400 or more, or HTTP/2 frames whose first one may be an error.
+/// 400 or more, or a piece of a server's HTTP/2 frame without its header.
 #[repr(C)]
 #[derive(Clone, Copy)]
 pub struct AnswerBody {
@@ -92,9 +143,48 @@ pub struct AnswerBody {
     pub status: u16,
     /// The number of requests that waited for an answer.
     pub open_requests: u16,
-    /// 1 if this answers the connection's first request.
-    pub is_first: u32,
-    pub padding: u32,
+    /// Counts the socket's pieces of frames. It skips a number if the probes may have missed a header block.
+    pub serial: u32,
+    pub stream: u32,
+    /// The number of bytes from the start of this piece to the end of its frame. Bytes beyond that are the next frames.
+    pub frame_left: u32,
+    /// A type of [`frame`].
+    pub frame_kind: u8,
+    pub frame_flags: u8,
+    /// Bits of [`answer_state`].
+    pub state: u8,
+    pub padding: u8,
+}
+
+/// Values of `WaitBody::stage`.
+pub mod wait_stage {
+    /// The requests are still waiting.
+    pub const WAITING: u8 = 0;
+    /// The same, for requests that were reported before.
+    pub const STILL_WAITING: u8 = 1;
+    pub const GIVEN_UP: u8 = 2;
+    pub const ANSWERED: u8 = 3;
+}
+
+/// Values of `WaitBody::reading`: whether the process that owns a server's socket has read the request.
+pub mod reading {
+    pub const UNKNOWN: u8 = 0;
+    pub const READ: u8 = 1;
+    pub const UNREAD: u8 = 2;
+}
+
+/// Body of [`crate::kind::WAIT`]: requests have waited for the start of their answer.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct WaitBody {
+    /// Ticks since the requests were sent.
+    pub waited: u32,
+    pub requests: u16,
+    /// A value of [`wait_stage`].
+    pub stage: u8,
+    /// A value of [`reading`].
+    pub reading: u8,
+    pub dialogue: Dialogue,
 }
 
 /// Body of [`crate::kind::STALL`]: an established socket keeps retransmitting the same payload.
@@ -110,4 +200,4 @@ pub struct StallBody {
     pub dialogue: Dialogue,
 }
 
-const _: () = assert!(size_of::<Dialogue>() == 48);
+const _: () = assert!(size_of::<Dialogue>() == 56);

@@ -8,7 +8,7 @@
 pub mod dialogue;
 mod kernel_fields;
 
-use dialogue::{AnswerBody, Dialogue, StallBody};
+use dialogue::{AnswerBody, Dialogue, StallBody, WaitBody};
 pub use kernel_fields::{KERNEL_FIELDS, KernelField};
 
 /// The beginning of every event. It repeats the socket's addresses and owner, so that each event can be understood
@@ -170,7 +170,8 @@ pub mod kind {
     pub const OPEN: u32 = 6;
     pub const ANSWER: u32 = 7;
     pub const STALL: u32 = 8;
-    pub const COUNT: u32 = 9;
+    pub const WAIT: u32 = 9;
+    pub const COUNT: u32 = 10;
 }
 
 /// Bits of `SocketInfo::flags`.
@@ -314,9 +315,10 @@ const _: () = {
     assert!(size_of::<Event<SynRetransmitBody>>() == 104);
     assert!(size_of::<Event<AcceptBody>>() == 104);
     assert!(size_of::<Event<FirstBytesBody>>() == 96);
-    assert!(size_of::<Event<CloseBody>>() == 168);
-    assert!(size_of::<Event<AnswerBody>>() == 112);
-    assert!(size_of::<Event<StallBody>>() == 152);
+    assert!(size_of::<Event<CloseBody>>() == 176);
+    assert!(size_of::<Event<AnswerBody>>() == 120);
+    assert!(size_of::<Event<StallBody>>() == 160);
+    assert!(size_of::<Event<WaitBody>>() == 152);
     assert!(size_of::<Event<DropBody>>() == 104);
     assert!(size_of::<Event<OpenBody>>() == 96);
     assert!(size_of::<DropKey>() == 40);

@@ -1,14 +1,16 @@
 //! Explains failed requests (`docs/failures.md`).
 //!
-//! A failure is what the client's socket saw: an error answer, or an end while a request was open. [`sign`] reads this
+//! A failure is what the client's socket saw: an error answer, an end while a request was open, or no answer. [`sign`] reads this
 //! from an event. The proxies' sockets serve many flows, so their events become [`clues`] instead. Equal signs are
 //! collected for a second ([`groups`]). Then [`judge`] joins them with the clues and the facts of that time.
 
 mod answers;
+mod app_signs;
 mod case;
 mod clues;
 mod configuration;
 mod connects;
+mod cut_answer;
 mod cuts;
 mod finding;
 mod first_request;
@@ -17,7 +19,9 @@ mod groups;
 mod judge;
 mod lifecycle;
 mod network;
+mod no_answer;
 mod old_route;
+mod patience;
 mod report;
 mod sign;
 mod unseen_hop;
@@ -26,11 +30,13 @@ use crate::classify::Classification;
 use crate::flow::{FlowTable, FlowView, SocketRole, SocketView};
 use crate::record::{FlowId, FlowRecord};
 use crate::socket::{ConntrackFull, DroppedSegment, SocketChange, SocketEvent};
+use app_signs::AppSigns;
 use case::Knowledge;
 use clues::ClueTable;
 use first_request::FirstRequests;
 use gateway::Gateways;
 use groups::{Group, GroupTable};
+use patience::PatienceTable;
 use sign::{Sighting, Sign};
 use std::time::Duration;
 use tracer_istio::mesh::facts::{Delta, Fact};
@@ -50,6 +56,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) struct FailureTracker {
     timeline: Timeline,
     clues: ClueTable,
+    apps: AppSigns,
+    patience: PatienceTable,
     groups: GroupTable,
     first_requests: FirstRequests,
     gateways: Gateways,
@@ -111,9 +119,14 @@ impl FailureTracker {
             self.swept = event.at;
             self.clues.sweep(event.at);
             self.first_requests.sweep(event.at);
+            self.apps.sweep(event.at);
+            self.patience.sweep(event.at);
         }
         let is_of_gateway = self.gateways.has_address(event.socket.local.ip);
         self.clues.note_socket(event, view, is_of_gateway);
+        if !is_of_gateway {
+            self.apps.note(event, view);
+        }
         let is_counted = match &event.change {
             SocketChange::Stalled(stall) => self.groups.update_stall(event, *stall),
             SocketChange::Closed(close) => self.groups.end_stall(event, Some(close)),
@@ -123,7 +136,18 @@ impl FailureTracker {
         };
         let timeout = is_of_gateway.then(|| Sighting::of_timeout(event, view, || self.gateways.timeouts(index)));
         let seen = timeout.flatten().or_else(|| Sighting::of(event, view, self.may_hide_server));
+        let seen = seen.or_else(|| {
+            let wait =
+                no_answer::find_wait(event, view.side).filter(|_| !self.groups.is_stalled(event.socket.cookie))?;
+            self.note_wait(index, (event, view), wait, flows.first_payload(event.socket.cookie))
+        });
+        if matches!(event.change, SocketChange::Closed(_) | SocketChange::Gone) {
+            self.patience.note_close(event.socket.cookie);
+        }
         let Some(mut seen) = seen.filter(|_| !is_counted) else { return };
+        if matches!(seen.sign, Sign::Unknown(_)) && !self.patience.is_gap_due(&seen) {
+            return;
+        }
         if view.role == SocketRole::Capture && seen.sign != Sign::StateLost {
             return;
         }
@@ -138,6 +162,10 @@ impl FailureTracker {
         }
     }
 
+    fn knowledge<'a>(&'a self, index: &'a Index) -> Knowledge<'a> {
+        Knowledge { index, timeline: &self.timeline, clues: &self.clues, apps: &self.apps, gateways: &self.gateways }
+    }
+
     pub(crate) fn next_due(&self) -> Option<Ktime> {
         self.groups.next_due()
     }
@@ -150,7 +178,7 @@ impl FailureTracker {
     /// Returns the record of a group, unless the group is no failure or waits for more facts. With `is_last`, no group
     /// waits.
     pub(crate) fn judge(&mut self, index: &Index, group: Group, at: Ktime, is_last: bool) -> Option<FlowRecord> {
-        let knowledge = Knowledge { index, timeline: &self.timeline, clues: &self.clues, gateways: &self.gateways };
+        let knowledge = self.knowledge(index);
         let misses = index.count_misses();
         let case = knowledge.case(&group.seen, group.first_payload.as_ref(), group.last);
         let finding = judge::judge(&case);

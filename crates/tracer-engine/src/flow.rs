@@ -330,6 +330,8 @@ impl FlowTable {
             SocketChange::Accepted { .. } => (Side::Server, event.at, false),
             SocketChange::FirstBytes { .. }
             | SocketChange::Answered(_)
+            | SocketChange::StatusUnknown
+            | SocketChange::Waited(_)
             | SocketChange::Stalled(_)
             | SocketChange::Closed(_)
             | SocketChange::Found => {
@@ -505,11 +507,13 @@ impl FlowTable {
             // knows, it means that the probes have no room to track the socket. Some events may then be missing.
             SocketChange::Found => socket.adopted = true,
             // The socket is already ESTABLISHED, or the change does not fit its side. `apply` handles `Listening`.
-            // Answers and stalls matter only for failures.
+            // Answers, waits and stalls matter only for failures.
             SocketChange::Connected { .. }
             | SocketChange::Accepted { .. }
             | SocketChange::Listening
             | SocketChange::Answered(_)
+            | SocketChange::StatusUnknown
+            | SocketChange::Waited(_)
             | SocketChange::Stalled(_) => {}
             SocketChange::ConnectFailed { since, error, client_isn: _ } => {
                 socket.started_at = *since;

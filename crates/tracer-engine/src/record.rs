@@ -9,6 +9,7 @@ use std::borrow::Cow;
 use std::net::IpAddr;
 use std::time::Duration;
 use tracer_istio::fix::Fix;
+use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::{Kind, ObjectKey, UnreadObject};
 use tracer_istio::mesh::index::FactRequest;
 use tracer_istio::net::{Endpoint, Ktime, Name};
@@ -110,7 +111,10 @@ pub struct GatewayVisit {
 #[derive(Clone, PartialEq, Debug)]
 pub struct Failure {
     /// The number of failed requests. All have the same client pod and called address, but not always the same flow.
+    /// It is 0 for a gap, and for news of requests that were counted while they hung.
     pub count: u64,
+    /// Set if no request is known to have failed, but one may have. The record then has the verdict of its route.
+    pub gap: Option<GapKind>,
     /// The time of the first of them. The record's `at` is the time of the last one, or of the flow's verdict.
     pub since: Ktime,
     /// The HTTP status that the client got. `None` if the connection or the stream ended without one.
@@ -163,6 +167,7 @@ impl Failure {
             server_pod,
             fix,
             push_again,
+            gap: None,
         }
     }
 }

@@ -2,7 +2,7 @@
 
 mod dialogue;
 
-pub use dialogue::{Answer, AnswerError, Crossing, Dialogue, Millis, Protocol, Stall};
+pub use dialogue::{Answer, AnswerError, Crossing, Dialogue, Millis, Protocol, Stall, Unfinished, Wait, WaitStage};
 pub use tracer_istio::net::CgroupOwner;
 
 use smallvec::SmallVec;
@@ -108,20 +108,39 @@ pub struct Handshake {
 pub enum SocketChange {
     /// The SYN was sent again and is unanswered. `count` is the number of retransmissions so far, without the first
     /// SYN.
-    SynRetransmitted { since: Ktime, count: u8, client_isn: Option<u32> },
+    SynRetransmitted {
+        since: Ktime,
+        count: u8,
+        client_isn: Option<u32>,
+    },
     /// SYN_SENT -> ESTABLISHED. `since` is the start of SYN_SENT, or the event's own time if the start was not seen.
     /// `handshake` is `None` if the SYN carried data, because the probes then cannot derive the initial sequence
     /// numbers.
-    Connected { since: Ktime, handshake: Option<Handshake> },
+    Connected {
+        since: Ktime,
+        handshake: Option<Handshake>,
+    },
     /// SYN_SENT -> CLOSE.
-    ConnectFailed { since: Ktime, error: ConnectError, client_isn: Option<u32> },
+    ConnectFailed {
+        since: Ktime,
+        error: ConnectError,
+        client_isn: Option<u32>,
+    },
     /// SYN_RECV -> ESTABLISHED.
-    Accepted { handshake: Option<Handshake> },
+    Accepted {
+        handshake: Option<Handshake>,
+    },
     /// The first payload of one direction. For HTTP/2, up to four more such events follow, because the HEADERS may be
     /// in a later segment.
-    FirstBytes { direction: Direction, payload: Payload },
+    FirstBytes {
+        direction: Direction,
+        payload: Payload,
+    },
     /// An answer that may be an error. If it is the first payload, a `FirstBytes` event precedes it.
     Answered(Answer),
+    /// An HTTP/2 answer may be an error, but its status is in a part of HPACK's table that was not seen.
+    StatusUnknown,
+    Waited(Wait),
     /// The socket hangs. The event repeats at each further retransmission.
     Stalled(Stall),
     /// Any state -> CLOSE, for a socket that was ESTABLISHED before.

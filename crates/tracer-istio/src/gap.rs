@@ -64,7 +64,8 @@ gap_kinds! {
     ApplicationTls = "application-tls": NotSeen "Answers are inside the application's own TLS." "see the application's log";
     GatewayTls = "gateway-tls": NotSeen "A gateway's answers are inside the client's TLS." "ask `mesh-tracer explain --to URL`, or see the gateway's access log";
     GatewayHost = "gateway-host": NotSeen "Calls failed at a gateway, and their records do not show each host." "ask `mesh-tracer why` about the gateway";
-    GrpcStatus = "grpc-status": NotSeen "HPACK compressed a status of gRPC to an index." "see the client's log";
+    GrpcStatus = "grpc-status": NotSeen "A status of HTTP/2 or gRPC is in a part of HPACK's table that was not seen, as on a connection that is older than the daemon." "see the client's log, or let it connect again";
+    LongWait = "long-wait": NotSeen "A request has waited for minutes. A long poll and a hang in the application look the same." "check whether the client expects to wait so long";
     OpenConnections = "open-connections": NotSeen "A connection may be older than the records." "restart its client after the change";
 
     UnsimulatedField = "unsimulated-field": NotSimulated "An object sets a field that is not simulated." "make the call, and ask `mesh-tracer why`";

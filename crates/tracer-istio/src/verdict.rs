@@ -154,6 +154,9 @@ codes! {
         LargePacketsOnly = "large-packets-only",
         PeerSilent = "peer-silent",
         ConntrackFull = "conntrack-full",
+        RequestUnread = "request-unread",
+        RequestRead = "request-read",
+        AppEndedAnswer = "app-ended-answer",
         /// For `network-policy-denied`: the policies that select the client admit no such connection.
         PolicyEgress = "policy-egress",
         /// For `network-policy-denied`: the policies that select the destination admit no such connection.

@@ -10,7 +10,7 @@ use std::mem::{offset_of, size_of};
 use std::net::{IpAddr, Ipv6Addr};
 
 use thiserror::Error;
-use tracer_common::dialogue::{AnswerBody, StallBody};
+use tracer_common::dialogue::{AnswerBody, StallBody, WaitBody};
 use tracer_common::{
     AcceptBody, CloseBody, ConnectBody, DropBody, Event, EventHeader, FirstBytesBody, OpenBody, SocketInfo,
     SynRetransmitBody, TCP_LISTEN, close_flags, connect_flags, direction, kind, tcp_flags,
@@ -23,7 +23,7 @@ use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, NetNs};
 
 use super::drops::DropReasons;
 use super::event_kind::EventKind;
-use super::payload;
+use super::payload::{self, Http2Connections};
 
 /// The reason why a record cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
@@ -38,13 +38,14 @@ pub enum DecodeError {
     Direction(u32),
 }
 
-/// A decoder of records. Its fields describe the running kernel.
+/// A decoder of records. It must get the records in the order of the ring.
 #[derive(Clone, Debug, Default)]
 pub struct Decoder {
     pub reasons: DropReasons,
     /// Whether the hook for received resets is attached. Both a RST and an ICMP error can make a connect fail with
     /// ECONNREFUSED. If the hook is attached and saw no RST, the cause must have been an ICMP error.
     pub sees_resets: bool,
+    pub http2: Http2Connections,
 }
 
 /// The bytes of a structure from `tracer_common`, whose fields are read by their offsets. A read beyond the end returns
@@ -66,8 +67,8 @@ const EHOSTDOWN: u32 = 112;
 const EHOSTUNREACH: u32 = 113;
 
 impl Decoder {
-    /// Decodes one record.
-    pub fn decode(&self, bytes: &[u8]) -> Result<KernelEvent, DecodeError> {
+    /// Decodes one record. Returns `None` for a piece of an HTTP/2 answer that shows no error.
+    pub fn decode(&mut self, bytes: &[u8]) -> Result<Option<KernelEvent>, DecodeError> {
         if bytes.len() < size_of::<EventHeader>() {
             return Err(DecodeError::Header(bytes.len()));
         }
@@ -82,6 +83,9 @@ impl Decoder {
         let at = Ktime(header.u64(offset_of!(EventHeader, at)));
         let socket = decode_socket(&header);
         let body = WireBytes(body);
+        if kind == EventKind::Close {
+            self.http2.close(socket.cookie);
+        }
         let change = match kind {
             EventKind::Connect => self.decode_connect(&body, at, socket.local.port),
             EventKind::SynRetransmit => SocketChange::SynRetransmitted {
@@ -97,13 +101,19 @@ impl Decoder {
             EventKind::FirstBytes => decode_first_bytes(&body, bytes.len())?,
             EventKind::Close if body.u32(offset_of!(CloseBody, flags)) & close_flags::UNSEEN != 0 => SocketChange::Gone,
             EventKind::Close => SocketChange::Closed(decode_close(&body, at)),
-            EventKind::Answer => SocketChange::Answered(dialogue::decode_answer(&body, bytes.len())?),
+            EventKind::Answer => match dialogue::decode_answer(&body, bytes.len(), (at, &socket), &mut self.http2)? {
+                Some(change) => change,
+                None => return Ok(None),
+            },
+            EventKind::Wait => SocketChange::Waited(
+                dialogue::decode_wait(&body, at).ok_or(DecodeError::Body { kind, length: bytes.len() })?,
+            ),
             EventKind::Stall => SocketChange::Stalled(dialogue::decode_stall(&body, at)),
             EventKind::Open if body.u32(offset_of!(OpenBody, state)) == TCP_LISTEN => SocketChange::Listening,
             EventKind::Open => SocketChange::Found,
-            EventKind::Drop => return Ok(KernelEvent::Dropped(self.decode_drop(&body, at, &socket))),
+            EventKind::Drop => return Ok(Some(KernelEvent::Dropped(self.decode_drop(&body, at, &socket)))),
         };
-        Ok(KernelEvent::Socket(SocketEvent { at, socket, change }))
+        Ok(Some(KernelEvent::Socket(SocketEvent { at, socket, change })))
     }
 
     fn decode_connect(&self, body: &WireBytes<'_>, at: Ktime, local_port: u16) -> SocketChange {
@@ -142,7 +152,7 @@ impl Decoder {
     }
 }
 
-/// Returns the kind in the header of a malformed record, so that the caller can count malformed records by kind.
+/// Returns the kind in the header of a record, so that the caller can also count malformed records by kind.
 pub(super) fn claimed_kind(bytes: &[u8]) -> Option<EventKind> {
     parse_kind(WireBytes(bytes).u32(offset_of!(EventHeader, kind)))
         .ok()
@@ -160,6 +170,7 @@ fn parse_kind(kind: u32) -> Result<EventKind, DecodeError> {
         kind::OPEN => Ok(EventKind::Open),
         kind::ANSWER => Ok(EventKind::Answer),
         kind::STALL => Ok(EventKind::Stall),
+        kind::WAIT => Ok(EventKind::Wait),
         other => Err(DecodeError::Kind(other)),
     }
 }
@@ -180,6 +191,7 @@ fn size_of_body(kind: EventKind) -> usize {
         EventKind::Open => size_of::<OpenBody>(),
         EventKind::Answer => size_of::<AnswerBody>(),
         EventKind::Stall => size_of::<StallBody>(),
+        EventKind::Wait => size_of::<WaitBody>(),
     }
 }
 
@@ -270,6 +282,10 @@ impl WireBytes<'_> {
         self.0.get(at..).and_then(<[u8]>::first_chunk).copied().unwrap_or([0; N])
     }
 
+    fn u8(&self, at: usize) -> u8 {
+        u8::from_ne_bytes(self.array(at))
+    }
+
     fn u16(&self, at: usize) -> u16 {
         u16::from_ne_bytes(self.array(at))
     }
@@ -356,7 +372,8 @@ mod tests {
     /// Decodes a record as if the kernel had only one drop reason and all hooks were attached.
     fn decode(bytes: &[u8]) -> Result<KernelEvent, DecodeError> {
         let reasons = DropReasons::new(vec![(12, "NETFILTER_DROP".into())]);
-        Decoder { reasons, sees_resets: true }.decode(bytes)
+        let event = Decoder { reasons, sees_resets: true, ..Decoder::default() }.decode(bytes)?;
+        event.ok_or(DecodeError::Body { kind: EventKind::Answer, length: bytes.len() })
     }
 
     fn mapped(ip: [u8; 4]) -> Ipv6Addr {
@@ -429,10 +446,11 @@ mod tests {
     fn a_refusal_without_a_rst_came_by_icmp_if_resets_are_seen() {
         let mut record = RecordBuilder::new(kind::CONNECT);
         record.u64(900).u32(7).u32(0).u32(connect_flags::FAILED).u32(ECONNREFUSED);
-        let error = |sees_resets| match (Decoder { sees_resets, ..Decoder::default() }).decode(&record.0) {
-            Ok(KernelEvent::Socket(SocketEvent { change: SocketChange::ConnectFailed { error, .. }, .. })) => error,
-            other => panic!("{other:?}"),
-        };
+        let error =
+            |sees_resets| match (Decoder { sees_resets, ..Decoder::default() }).decode(&record.0).map(Option::unwrap) {
+                Ok(KernelEvent::Socket(SocketEvent { change: SocketChange::ConnectFailed { error, .. }, .. })) => error,
+                other => panic!("{other:?}"),
+            };
         assert_eq!((error(true), error(false)), (ConnectError::RefusedByIcmp, ConnectError::Refused));
     }
 

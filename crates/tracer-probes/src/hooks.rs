@@ -8,7 +8,7 @@
 //! `tests/kernel/loading.rs`. If the hook reports a new kind of event, add the event's format to
 //! `crates/tracer-common/src/lib.rs`, and decode it in `decode.rs`.
 //!
-//! The probes use BTF tracepoints, iterators, cgroup programs and one raw tracepoint program, because every kernel
+//! The probes use BTF tracepoints, iterators, cgroup programs and raw tracepoint programs, because every kernel
 //! since 5.15 has them. They use neither kprobes nor fentry, which some kernels lack.
 
 use std::time::Duration;
@@ -45,7 +45,7 @@ pub(super) enum AttachPoint {
 /// `SET_STATE` reports new sockets. The hooks that add details to these sockets are attached before `SET_STATE`, so
 /// that no detail is missing. `KFREE_SKB` reports dropped SYNs, and is attached after `SET_STATE`. In the opposite
 /// order, the probes could report the drop of a SYN but miss the connect that sent it.
-pub(super) const HOOKS: [Hook; 12] = [
+pub(super) const HOOKS: [Hook; 13] = [
     DESTROY_SOCK,
     RECEIVE_RESET,
     SEND_RESET,
@@ -58,6 +58,7 @@ pub(super) const HOOKS: [Hook; 12] = [
     KFREE_SKB,
     OPEN_SOCKETS,
     GONE_SOCKETS,
+    WAITING_REQUESTS,
 ];
 
 /// The hook for state changes.
@@ -73,6 +74,8 @@ pub(super) const DROPS: &str = "kfree_skb";
 pub(super) const FIRST_BYTES: [&str; 2] = [FIRST_BYTES_SENT.name, FIRST_BYTES_RECEIVED.name];
 /// The scan for sockets whose close was not reported.
 pub(super) const GONE_SOCKET_SCAN: &str = "gone_sockets";
+/// The scan for requests that hang.
+pub(super) const WAIT_SCAN: &str = "waiting_requests";
 /// The hook for received resets. Without it, the probes cannot know whether a connect was refused by a RST or by an
 /// ICMP error.
 pub(super) const RECEIVED_RESETS: &str = "tcp_receive_reset";
@@ -267,6 +270,17 @@ const GONE_SOCKETS: Hook = Hook {
     point: AttachPoint::OnDemand,
     required: false,
     without: "the end of a socket whose close the kernel did not report: its flow stays open",
+};
+
+/// Scans the tracked sockets for requests that wait, and for servers that do not read them. The daemon runs it like
+/// `GONE_SOCKETS`, because a connection that hangs has no packets. Misses: a server that has read the request, which looks
+/// like a long poll. Since 5.13.
+const WAITING_REQUESTS: Hook = Hook {
+    name: WAIT_SCAN,
+    program: WAIT_SCAN,
+    point: AttachPoint::OnDemand,
+    required: false,
+    without: "a request that hangs, until its client gives up",
 };
 
 impl Hook {

@@ -149,7 +149,8 @@ impl Probes {
         let probes = {
             let layout = loader::read_kernel_layout()?;
             let LoadedProbes { hooks, maps, drops, scope, open_sockets } = HookSet::load(config, &layout)?;
-            let decoder = Decoder { reasons: layout.reasons.clone(), sees_resets: hooks.sees_received_resets() };
+            let (reasons, sees_resets) = (layout.reasons.clone(), hooks.sees_received_resets());
+            let decoder = Decoder { reasons, sees_resets, ..Decoder::default() };
             Self {
                 hooks,
                 ring: EventRing::open(maps, decoder)?,
@@ -222,6 +223,12 @@ impl Probes {
     pub fn find_gone_sockets(&self, slice: u32) -> Result<Option<u32>, ProbeError> {
         let gone = self.hooks.find_gone_sockets(slice).transpose();
         gone.map_err(|error| ProbeError::failed("look for closed sockets")(error.to_string()))
+    }
+
+    /// Scans the tracked sockets for requests that hang. Their events arrive through `Probes::read`.
+    pub fn find_waiting_requests(&self) -> Result<(), ProbeError> {
+        let run = self.hooks.run_on_demand(hooks::WAIT_SCAN, [0, 0]).transpose();
+        run.map(drop).map_err(|error| ProbeError::failed("look for requests that hang")(error.to_string()))
     }
 
     /// Returns the names of this kernel's drop reasons.

@@ -196,10 +196,14 @@ impl HookSet {
     /// Scans one slice of the tracked sockets and returns how many were gone. Returns `None` if there is no such slice
     /// or the hook is not attached.
     pub(super) fn find_gone_sockets(&self, slice: u32) -> Option<Result<u32, ProgramError>> {
-        let can_scan = slice < SLICES && self.is_attached(hooks::GONE_SOCKET_SCAN);
-        let program = self.object.as_ref().filter(|_| can_scan)?.program(hooks::GONE_SOCKET_SCAN)?;
+        (slice < SLICES).then(|| self.run_on_demand(hooks::GONE_SOCKET_SCAN, [slice.into(), (SLICES - 1).into()]))?
+    }
+
+    /// Runs the program of an `AttachPoint::OnDemand`, and returns its result. Returns `None` if it is not loaded.
+    pub(super) fn run_on_demand(&self, name: &str, arguments: [u64; 2]) -> Option<Result<u32, ProgramError>> {
+        let program = self.object.as_ref().filter(|_| self.is_attached(name))?.program(name)?;
         let Program::RawTracePoint(program) = program else { return None };
-        Some(run_program(program, [slice.into(), (SLICES - 1).into()]))
+        Some(run_program(program, arguments))
     }
 
     pub(super) fn sees_received_resets(&self) -> bool {

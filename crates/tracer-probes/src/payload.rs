@@ -4,28 +4,31 @@
 //! The protocol is recognized by the bytes alone, as in Envoy's own inspectors. All parsers accept any bytes, even a
 //! message that is cut off.
 
+mod hpack;
 mod http;
+mod http2;
+mod http2_connections;
 mod tls;
 
+pub use http2_connections::{FramePiece, FrameStart, Http2Connections};
 use tracer_engine::socket::{AnswerError, Payload};
 
 /// Parses the first payload of a direction.
 pub fn parse(bytes: &[u8]) -> Payload {
     tls::parse_tls(bytes)
-        .or_else(|| http::parse_http2(bytes))
+        .or_else(|| http2::parse_http2(bytes))
         .or_else(|| http::parse_http1(bytes))
         .unwrap_or(Payload::Other)
 }
 
-/// Returns the error in an answer. `status` is the HTTP/1 status that the probes found, or 0 if the bytes are HTTP/2
-/// frames.
-pub fn parse_error(bytes: &[u8], status: u16) -> Option<AnswerError> {
-    if status == 0 { http::parse_http2_error(bytes) } else { Some(http::parse_http1_error(bytes, status)) }
+/// Returns the error in an HTTP/1 answer. `status` is the status that the probes found.
+pub fn parse_error(bytes: &[u8], status: u16) -> AnswerError {
+    http::parse_http1_error(bytes, status)
 }
 
 /// Parses a later segment of a stream that began with the HTTP/2 preface or with a server's SETTINGS.
 pub fn parse_continuation(bytes: &[u8]) -> Payload {
-    http::parse_http2_frames(bytes)
+    http2::parse_frames(bytes)
 }
 
 #[cfg(test)]

@@ -128,7 +128,7 @@ impl EventRing {
         })
     }
 
-    /// Waits for events and appends a batch of them.
+    /// Waits for records and appends the events of a batch. Healthy HTTP/2 answers give none.
     pub(super) async fn read(&mut self, out: &mut Vec<KernelEvent>) -> Result<(), ProbeError> {
         loop {
             if self.take_batch(out) > 0 {
@@ -194,10 +194,10 @@ impl EventRing {
             taken += 1;
             match decoder.decode(&record) {
                 Ok(event) => {
-                    if let Some(kind) = EventKind::of(&event) {
+                    if let Some(kind) = claimed_kind(&record) {
                         decoded[kind as usize] += 1;
                     }
-                    out.push(event);
+                    out.extend(event);
                 }
                 Err(why) => {
                     tracing::debug!(malformed = %why, "invalid record in the ring buffer");
@@ -218,7 +218,7 @@ impl EventRing {
             match self.decoder.decode(record) {
                 Ok(event) => {
                     self.decoded[kind as usize] += 1;
-                    out.push(event);
+                    out.extend(event);
                 }
                 Err(_) => self.malformed[kind as usize] += 1,
             }

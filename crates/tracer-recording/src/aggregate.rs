@@ -19,6 +19,7 @@ use std::hash::{BuildHasher, Hash, RandomState};
 use std::net::IpAddr;
 use std::time::Duration;
 use tracer_engine::record::{Attribution, FlowRecord, Party, Traffic};
+use tracer_istio::gap::GapKind;
 use tracer_istio::net::Ktime;
 use tracer_istio::verdict::{Class, Reason, Symptom};
 
@@ -112,6 +113,7 @@ struct CoarseKey<'r> {
     reason: Option<Reason>,
     symptom: Option<Symptom>,
     response_flag: Option<&'static str>,
+    gap: Option<GapKind>,
     revises: Option<(Class, Option<Reason>)>,
     is_interim: bool,
     /// Whether the client repeated its SYN. The OpenTelemetry export may send flows with a repeated SYN one by one, and
@@ -260,6 +262,7 @@ impl RecordLimiter {
             reason: verdict.reason,
             symptom: *symptom,
             response_flag: failure.as_ref().and_then(|failure| failure.response_flag),
+            gap: failure.as_ref().and_then(|failure| failure.gap),
             revises: *revises,
             is_interim,
             repeated_syn: record.syn_retransmits > 0,
@@ -327,7 +330,7 @@ impl FlowGroup {
 
     fn emit(&mut self, emit: &mut Emit<'_>) {
         if let Some((record, repeated)) = self.held.take() {
-            emit(record, (repeated.count > 1).then_some(repeated));
+            emit(record, (repeated.count != 1).then_some(repeated));
         }
     }
 

@@ -5,7 +5,7 @@ mod record_text;
 use super::text::count;
 use super::{ClassGuard, RecordFormat};
 use crate::records::{Filters, RecordSource, RecordStream, SourceLine, SourceState, StreamEnd, StreamItem};
-use crate::records::{OpenReports, TimeQuestion, TimeRange, UnreadableGateways};
+use crate::records::{OpenReports, RecordedGaps, TimeQuestion, TimeRange, UnreadableGateways};
 use jiff::Timestamp;
 use record_text::{compact_line, wide_block};
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,6 +75,7 @@ struct Observer<'o> {
     open_outcome: Option<Gap>,
     has_flow_losses: bool,
     unreadable: UnreadableGateways,
+    gaps: RecordedGaps,
     /// With `--last N`, the newest N records wait here until the backlog ends, by their time and their number.
     pending: BTreeMap<(Timestamp, u64), (Box<Record>, String)>,
     selected: u64,
@@ -164,6 +165,7 @@ impl<'o> Observer<'o> {
             open_outcome: None,
             has_flow_losses: false,
             unreadable: UnreadableGateways::default(),
+            gaps: RecordedGaps::default(),
             pending: BTreeMap::new(),
             selected: 0,
             is_output_closed: false,
@@ -185,7 +187,7 @@ impl<'o> Observer<'o> {
         self.unmet.get_or_insert_with(|| self.subject.clone()).remove_met(&record);
         self.has_flow_losses |= record.events_lost > 0;
         self.unreadable.add(record.gateway.as_deref());
-        if !self.options.filters.accept(&record) {
+        if self.gaps.add(&record) && !self.options.all || !self.options.filters.accept(&record) {
             return;
         }
         if !self.options.all && record.traffic != "app" {
@@ -288,7 +290,7 @@ impl<'o> Observer<'o> {
             coverage.add(Gap::new(GapKind::EventsLost, "kernel events were lost during a flow"));
         }
         coverage.extend(self.open_outcome.clone().filter(|_| !self.classes.iter().any(|class| guard.fails_on(class))));
-        coverage.extend(self.unreadable.find_gap());
+        coverage.extend(self.unreadable.find_gap().into_iter().chain(self.gaps.find_gaps()));
         coverage.extend(self.source.find_other_nodes(source, question.range));
         coverage
     }

@@ -40,6 +40,9 @@ const IDLE_COUNTS_INTERVAL: Duration = Duration::from_secs(1);
 /// two reads, so no dropped packet is missed.
 const DROPS_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The interval between two scans for requests that hang.
+const WAITS_INTERVAL: Duration = Duration::from_secs(2);
+
 /// The interval between two sweeps. A sweep checks whether the sockets that the probes track still exist. It takes less
 /// than half a microsecond for each socket. If two sweeps in a row do not find a socket, its flow ends, even without a
 /// close event.
@@ -65,6 +68,7 @@ impl ProbeForwarder {
     pub(super) async fn run(mut self, stop: StopSignal) -> Result<(), ProbeError> {
         let mut counts = new_interval(IDLE_COUNTS_INTERVAL);
         let mut drops = new_interval(DROPS_INTERVAL);
+        let mut waits = new_interval(WAITS_INTERVAL);
         let mut sweep = new_interval(SWEEP_INTERVAL);
         let mut is_sweep_soon = false;
         loop {
@@ -78,6 +82,11 @@ impl ProbeForwarder {
                     }
                 }
                 _ = drops.tick() => self.forward_drop_counts().await?,
+                _ = waits.tick(), if self.probes.reads_first_bytes() => {
+                    if let Err(error) = self.probes.find_waiting_requests() {
+                        warn!("{error}");
+                    }
+                }
                 _ = sweep.tick() => {
                     is_sweep_soon = false;
                     self.find_gone_sockets().await;

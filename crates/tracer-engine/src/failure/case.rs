@@ -1,9 +1,10 @@
 //! One failure with its surroundings: the simulated call, the pods that may have served it, and the clues of that time.
 
+use super::app_signs::AppSigns;
 use super::clues::{Clue, ClueKind, ClueTable};
 use super::gateway::{GatewayCall, Gateways};
 use super::old_route;
-use super::sign::{Sighting, Sign, Vantage};
+use super::sign::{Sighting, Sign, Unanswered, Vantage};
 use crate::classify::{client_bytes, find_accepting_gateway, find_called_gateway, to_accepting_pod};
 use crate::flow::SocketRole;
 use crate::record::LegKind;
@@ -29,6 +30,7 @@ pub(super) struct Knowledge<'a> {
     pub index: &'a Index,
     pub timeline: &'a Timeline,
     pub clues: &'a ClueTable,
+    pub apps: &'a AppSigns,
     pub gateways: &'a Gateways,
 }
 
@@ -137,7 +139,8 @@ fn is_balanced(outcomes: &[Outcome], called: IpAddr) -> bool {
 
 /// Returns what a client sends whose first bytes were not seen.
 fn assumed_bytes(seen: &Sighting) -> ClientBytes {
-    let is_http = matches!(seen.sign, Sign::Answer(_)) || seen.ending.is_some_and(|ending| ending.is_http());
+    let is_http = matches!(seen.sign, Sign::Answer(_) | Sign::Unknown(_) | Sign::Unanswered(Unanswered::GivenUp))
+        || seen.ending.is_some_and(|ending| ending.is_http());
     if is_http { ClientBytes::Http { http2: false, host: MaybeKnown::Unknown } } else { ClientBytes::Unknown }
 }
 
@@ -223,7 +226,7 @@ impl<'a> Case<'a> {
         }
     }
 
-    fn is_port_of(&self, pod: &Pod, port: u16) -> bool {
+    pub(super) fn is_port_of(&self, pod: &Pod, port: u16) -> bool {
         if self.is_at_gateway {
             let mut hops = self.outcomes.iter().filter_map(|outcome| outcome.path.hop.as_ref());
             return port == HBONE_PORT

@@ -9,7 +9,6 @@ use super::sign::{Doubt, Ending, Sign, Vantage};
 use super::{connects, lifecycle, network};
 use crate::flow::{Side, SocketRole};
 use crate::record::LegKind;
-use crate::socket::Protocol;
 use std::sync::Arc;
 use std::time::Duration;
 use tracer_istio::fix::shorten_idle_timeout;
@@ -96,7 +95,7 @@ fn closed_by_app<'a>(case: &Case<'a>) -> Option<Related<'a>> {
     matches!(first.clue.kind, ClueKind::Ended { by: Side::Server, .. }).then_some(first)
 }
 
-fn drained(case: &Case<'_>) -> Option<Finding> {
+pub(super) fn drained(case: &Case<'_>) -> Option<Finding> {
     if closed_by_app(case).is_some() || case.seen.vantage == Vantage::Local {
         return None;
     }
@@ -141,7 +140,7 @@ fn drained(case: &Case<'_>) -> Option<Finding> {
         })
 }
 
-fn idle_timeout(case: &Case<'_>) -> Option<Finding> {
+pub(super) fn idle_timeout(case: &Case<'_>) -> Option<Finding> {
     if closed_by_app(case).is_some() {
         return None;
     }
@@ -179,7 +178,7 @@ struct IdleClose<'a> {
 fn idle_closes<'a>(case: &Case<'a>) -> Vec<IdleClose<'a>> {
     // Behind a tunnel or a TCP proxy, the client's request counts as read although the application never saw it.
     let idle_time = |ending: Ending| {
-        let is_race = ending.by == Side::Server && ending.is_reused && ending.protocol != Protocol::Http2;
+        let is_race = ending.by == Side::Server && ending.is_reused && !ending.may_cut_answer();
         let idle = if ending.is_unread || !ending.is_open {
             Some(ending.idle)
         } else {

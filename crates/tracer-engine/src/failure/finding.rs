@@ -3,6 +3,7 @@
 use super::case::Related;
 use super::clues::ClueKind;
 use super::gateway::Passage;
+use super::sign::Ending;
 use crate::evidence::describe_failure;
 use crate::flow::Side;
 use crate::record::{EvidenceKind, EvidenceLine, LegKind};
@@ -10,6 +11,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tracer_istio::fix::Fix;
+use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::{ObjectKey, Pod};
 use tracer_istio::net::Name;
 use tracer_istio::verdict::{CandidateReason, Cause, Reason};
@@ -25,6 +27,8 @@ pub(super) struct Finding {
     pub candidates: Vec<CandidateReason>,
     /// Whether the application itself wrote the error.
     pub is_app_error: bool,
+    /// Set if it cannot be seen whether the requests have failed.
+    pub gap: Option<GapKind>,
     /// Whether the simulation of the call predicts the reason.
     pub is_simulated: bool,
     /// Whether only the time connects the failure with its reason.
@@ -99,6 +103,7 @@ impl Finding {
                     Some(ending) if ending.is_unread => {
                         format!("with a request unread, after {} idle", Time(ending.idle))
                     }
+                    Some(Ending { unfinished: Some(_), .. }) => "within an answer".to_owned(),
                     Some(ending) if is_open => format!("{} after a request, without an answer", Time(ending.waited)),
                     ending => {
                         format!("{} after the last payload", Time(ending.map(|ending| ending.idle).unwrap_or_default()))

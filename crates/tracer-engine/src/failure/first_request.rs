@@ -115,7 +115,13 @@ impl FailureTracker {
         may_wait: bool,
     ) -> Option<Ktime> {
         let id = FlowId(flow.root.key().serial());
-        let known = Knowledge { index, timeline: &self.timeline, clues: &self.clues, gateways: &self.gateways };
+        let known = Knowledge {
+            index,
+            timeline: &self.timeline,
+            clues: &self.clues,
+            apps: &self.apps,
+            gateways: &self.gateways,
+        };
         let held = if self.first_requests.held.is_empty() { None } else { self.first_requests.held.remove(&id) };
         let Some(held) = held else {
             if let Some(seen) = failed_connect(flow, result, now) {
@@ -244,6 +250,8 @@ fn replaces(result: &Classification, seen: &Sighting, finding: &Finding, is_open
         return (is_open || verdict.class != Class::Rejected) && !is_possible(Reason::IdentityMismatch);
     }
     match verdict.reason {
+        // That a client gave up does not show how far its request came.
+        _ if matches!(seen.sign, Sign::Unanswered(_)) => false,
         _ if is_open && finding.reason.is_some() => true,
         // Behind a waypoint, this node sees nothing that would be better than the classifier's candidates.
         _ if is_open => matches!(seen.sign, Sign::Answer(_)) && finding.written_by != Some(Component::Waypoint),

@@ -118,6 +118,10 @@ impl GroupTable {
         known.map(|(_, latest)| *latest = stall).is_some()
     }
 
+    pub(super) fn is_stalled(&self, cookie: Cookie) -> bool {
+        self.hanging.contains_key(&cookie)
+    }
+
     /// Notes the end of a socket. Returns whether the end belongs to a stall that is already in a group.
     pub(super) fn end_stall(&mut self, event: &SocketEvent, close: Option<&Close>) -> bool {
         if self.hanging.is_empty() {

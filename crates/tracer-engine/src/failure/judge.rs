@@ -3,7 +3,7 @@
 use super::case::Case;
 use super::finding::Finding;
 use super::sign::{Sign, Vantage};
-use super::{answers, connects, cuts, gateway, network, old_route};
+use super::{answers, connects, cut_answer, cuts, gateway, network, no_answer, old_route};
 use crate::flow::Side;
 use crate::socket::AnswerError;
 
@@ -13,6 +13,9 @@ pub(super) fn judge(case: &Case<'_>) -> Option<Finding> {
         Sign::Answer(AnswerError::Response { head, .. }) => answers::explain(case, head)?,
         Sign::Answer(AnswerError::Trailers { .. }) => answers::app_error(case, None),
         Sign::Answer(AnswerError::StreamReset(_) | AnswerError::GoAway(_)) => answers::explain_reset(case),
+        Sign::Answer(AnswerError::StreamCut(_)) | Sign::CutAnswer { .. } => cut_answer::explain(case),
+        Sign::Unanswered(kind) => return no_answer::explain(case, kind),
+        Sign::Unknown(gap) => return Some(Finding { gap: Some(gap), is_final: true, ..Finding::default() }),
         Sign::Cut { .. } => cuts::explain_close(case)?,
         Sign::GaveUp(_) => gateway::answers::explain_timeout(case)?,
         Sign::Hung => network::explain_stall(case)?,

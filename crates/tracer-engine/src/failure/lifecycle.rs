@@ -165,6 +165,12 @@ pub(super) fn describe_client(case: &Case<'_>) -> Option<String> {
     })
 }
 
+/// Returns whether the client's pod was being deleted.
+pub(super) fn is_client_ending(case: &Case<'_>) -> bool {
+    let mut events = case.known.timeline.pod_events(Ktime(0)).filter(|event| event.kind == PodEventKind::Terminating);
+    case.client.is_some_and(|client| events.any(|event| event.pod.uid == client.uid))
+}
+
 /// Returns whether a server's readiness changed so recently that the proxy may have known another state than the facts.
 pub(super) fn has_readiness_changed(case: &Case<'_>) -> bool {
     events(case, case.seen.at.before(WATCH_DELAY * 2)).next().is_some()

@@ -5,7 +5,7 @@ use super::clues::ClueKind;
 use super::finding::{Finding, Time};
 use super::gateway::{GatewayCall, Passage};
 use super::groups::Group;
-use super::sign::{Sighting, Sign, Vantage};
+use super::sign::{Sighting, Sign, Unanswered, Vantage};
 use crate::classify::{find_assumption, traffic_between};
 use crate::evidence::describe_body;
 use crate::flow::SocketRole;
@@ -13,13 +13,14 @@ use crate::record::{
     EvidenceKind, EvidenceLine, Failure, FlowId, FlowOutcome, FlowRecord, LegKind, LegRecord, PodIdentity, Reporter,
     ResetBy, SeenFrom, Simulation, Traffic, VerdictScope,
 };
-use crate::socket::AnswerError;
+use crate::socket::{AnswerError, Unfinished};
+use tracer_istio::gap::GapKind;
 use tracer_istio::limits;
 use tracer_istio::mesh::index::AddressOwner;
 use tracer_istio::net::Endpoint;
 use tracer_istio::party::{called_party, party};
 use tracer_istio::predict::predict_from;
-use tracer_istio::verdict::{Basis, CandidateReason, Causes, Class, Security, Symptom, Verdict};
+use tracer_istio::verdict::{Basis, CandidateReason, Causes, Class, Reason, Security, Symptom, Verdict};
 use tracer_istio::walk::outcome::Component;
 
 /// Returns the record of a group. Health checks and the control plane get none, and neither do the failures on a local
@@ -68,7 +69,11 @@ pub(super) fn failure_record(case: &Case<'_>, group: &Group, finding: Finding) -
         client,
         client_unconfirmed: false,
         server,
-        verdict: if finding.is_app_error { route_verdict(case) } else { verdict(case, &finding) },
+        verdict: if finding.is_app_error || finding.gap.is_some() {
+            route_verdict(case)
+        } else {
+            verdict(case, &finding)
+        },
         ended_at: finding.ended_at,
         symptom: finding.is_app_error.then_some(Symptom::ApplicationError),
         handshake: None,
@@ -108,7 +113,7 @@ fn remote_share(case: &Case<'_>) -> Option<(Endpoint, u64, u64)> {
     let reported = nearby.filter(|clue| matches!(clue.kind, ClueKind::Failed { .. }) && leads_here(clue.peer));
     let count = seen.count.saturating_sub(reported.map(|clue| clue.count).sum());
     let (client, flow) = if clients.next().is_none() { (first.address, first.flow) } else { (seen.client, seen.flow) };
-    (count > 0).then_some((client, flow, count))
+    (count > 0 || seen.count == 0).then_some((client, flow, count))
 }
 
 pub(super) fn verdict(case: &Case<'_>, finding: &Finding) -> Verdict {
@@ -158,10 +163,12 @@ pub(super) fn describe(seen: &Sighting, finding: &Finding) -> Failure {
         _ => (None, None),
     };
     // Without a reason, the general text says nothing about this failure.
-    let what = finding.reason.is_none().then(|| format!("The client got {}.", describe_sign(seen, finding.written_by)));
+    let lacks_text = finding.reason.is_none_or(|reason| reason == Reason::AnswerCut);
+    let what = lacks_text.then(|| format!("The client got {}.", describe_sign(seen, finding.written_by)));
     let details: Vec<String> = what.into_iter().chain(finding.details.iter().cloned()).collect();
     Failure {
         count: seen.count,
+        gap: finding.gap,
         since: seen.at,
         status,
         grpc_status,
@@ -186,17 +193,23 @@ fn leg_kind(seen: &Sighting) -> LegKind {
 
 fn outcome(seen: &Sighting) -> FlowOutcome {
     match seen.sign {
-        Sign::Answer(_) | Sign::Hung => FlowOutcome::Established,
-        Sign::Cut { reset: true, .. } | Sign::StateLost => FlowOutcome::Reset,
-        Sign::Cut { reset: false, .. } | Sign::HandshakeFailed | Sign::GaveUp(_) => FlowOutcome::Closed,
+        Sign::Answer(_) | Sign::Hung | Sign::Unknown(_) | Sign::Unanswered(Unanswered::Hanging) => {
+            FlowOutcome::Established
+        }
+        Sign::Cut { reset: true, .. } | Sign::CutAnswer { reset: true } | Sign::StateLost => FlowOutcome::Reset,
+        Sign::Cut { reset: false, .. }
+        | Sign::CutAnswer { reset: false }
+        | Sign::Unanswered(_)
+        | Sign::HandshakeFailed
+        | Sign::GaveUp(_) => FlowOutcome::Closed,
         Sign::ConnectFailed(_) => FlowOutcome::Refused,
     }
 }
 
 fn sign_line(seen: &Sighting, written_by: Option<Component>) -> EvidenceLine {
     let kind = match seen.sign {
-        Sign::Answer(_) => EvidenceKind::Answer,
-        Sign::Cut { .. } | Sign::HandshakeFailed | Sign::GaveUp(_) => EvidenceKind::Closed,
+        Sign::Answer(_) | Sign::Unanswered(_) | Sign::Unknown(_) => EvidenceKind::Answer,
+        Sign::Cut { .. } | Sign::CutAnswer { .. } | Sign::HandshakeFailed | Sign::GaveUp(_) => EvidenceKind::Closed,
         Sign::Hung => EvidenceKind::Retransmit,
         Sign::StateLost => EvidenceKind::Reset,
         Sign::ConnectFailed(_) => EvidenceKind::LocalRefused,
@@ -222,6 +235,21 @@ fn describe_sign(seen: &Sighting, written_by: Option<Component>) -> String {
         }
         Sign::Answer(AnswerError::Trailers { grpc_status }) => format!("gRPC status {grpc_status}{from}{after}"),
         Sign::Answer(AnswerError::StreamReset(code)) => format!("RST_STREAM with error code {code}{from}{after}"),
+        Sign::Answer(AnswerError::StreamCut(code)) => {
+            format!("RST_STREAM with error code {code}{from}{after}, within the answer")
+        }
+        Sign::CutAnswer { reset } => {
+            let place = match seen.ending.and_then(|ending| ending.unfinished) {
+                Some(Unfinished::Body(u32::MAX)) => "more than 4 GB before the end of the body".to_owned(),
+                Some(Unfinished::Body(missing)) => format!("{missing} bytes before the end of the body"),
+                Some(Unfinished::Chunks) => "before the last chunk of the body".to_owned(),
+                Some(Unfinished::Head) | None => "within the head of the answer".to_owned(),
+            };
+            format!("{}{after}, {place}", if reset { "a reset" } else { "a FIN" })
+        }
+        Sign::Unknown(GapKind::GrpcStatus) => "an answer whose status cannot be read".to_owned(),
+        Sign::Unanswered(Unanswered::Hanging) | Sign::Unknown(_) => format!("no answer yet{after}"),
+        Sign::Unanswered(_) => format!("no answer, and gave up{after}"),
         Sign::Answer(AnswerError::GoAway(code)) => format!("GOAWAY with error code {code}"),
         Sign::Cut { reset, .. } => {
             let end = if reset { "a reset" } else { "a FIN" };

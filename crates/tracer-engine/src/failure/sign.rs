@@ -1,14 +1,15 @@
-//! Reads from one event of a socket whether a request failed. Healthy endings give no sign: a client that closes or
-//! cancels, and a server that closes while no request is open.
+//! Reads from one event of a socket whether a request failed. A server that closes while no request is open gives no
+//! sign. A client that closes or cancels is left to [`super::no_answer`].
 
 use super::gateway::connections::find_expired_timeout;
 use crate::flow::{ReportedVerdict, Side, SocketRole, SocketView, is_sidecar_to_app};
 use crate::socket::{
     Answer, AnswerError, Close, ConnectError, Crossing, Dialogue, Direction, FinSender, Protocol, Reset, ResponseBody,
-    Socket, SocketChange, SocketEvent, Stall,
+    Socket, SocketChange, SocketEvent, Stall, Unfinished,
 };
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
+use tracer_istio::gap::GapKind;
 use tracer_istio::net::{Endpoint, Ktime, Name, ZTUNNEL_MARK};
 use tracer_istio::verdict::{CandidateReason, Class};
 
@@ -21,6 +22,13 @@ pub(super) enum Sign {
         doubt: Doubt,
         reset: bool,
     },
+    /// The server's side ended the connection within an HTTP/1 response.
+    CutAnswer {
+        reset: bool,
+    },
+    Unanswered(Unanswered),
+    /// It cannot be seen whether requests have failed.
+    Unknown(GapKind),
     /// The peer acknowledges nothing.
     Hung,
     /// Conntrack stopped translating the connection's packets.
@@ -31,6 +39,15 @@ pub(super) enum Sign {
     GaveUp(Duration),
     /// A connect failed. This is a sign only on a sidecar's socket to its application, and for a whole flow.
     ConnectFailed(ConnectError),
+}
+
+/// The state of requests that got no answer.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) enum Unanswered {
+    Hanging,
+    GivenUp,
+    /// The client of another protocol than HTTP has closed. It may have expected no answer.
+    Left,
 }
 
 /// How sure it is that a request was lost when a connection ended. Only HTTP shows what a request is.
@@ -98,6 +115,8 @@ pub(super) struct Ending {
     pub reset: bool,
     /// Whether the client waited for an answer, as far as the protocol shows.
     pub is_open: bool,
+    /// The part of an HTTP/1 response that was under way. The request then counts as open.
+    pub unfinished: Option<Unfinished>,
     /// Whether the server cannot have read the client's last payload.
     pub is_unread: bool,
     /// Whether the server had answered before.
@@ -121,8 +140,6 @@ const FAREWELL_BYTES: u16 = 5;
 const TLS_FAREWELL_BYTES: u16 = 46;
 /// The largest TLS alert, with the ChangeCipherSpec before it.
 const ALERT_BYTES: u64 = 40;
-/// The error codes REFUSED_STREAM and CANCEL of HTTP/2. Clients repeat a refused stream, and cause a cancellation.
-const HARMLESS_RESETS: [u32; 2] = [7, 8];
 
 impl Ending {
     /// Returns `None` if the probes saw no payload, or if neither side sent a FIN or a reset.
@@ -144,14 +161,15 @@ impl Ending {
             opened: close.opened,
             by,
             reset: close.reset.is_some(),
-            is_open,
+            is_open: is_open || dialogue.unfinished.is_some(),
+            unfinished: dialogue.unfinished,
             is_unread,
             is_reused: match dialogue.protocol {
                 Protocol::Http1 | Protocol::Http2 => dialogue.has_answered,
                 Protocol::Opaque => dialogue.turns >= 2,
                 Protocol::Tls => dialogue.turns >= 4,
             },
-            waited,
+            waited: if dialogue.unfinished.is_some() { pause + waited } else { waited },
             idle: if is_unread && !is_late { pause + waited } else { dialogue.quiet.into() },
             pause,
             protocol: dialogue.protocol,
@@ -159,7 +177,12 @@ impl Ending {
     }
 
     pub(super) fn is_http(&self) -> bool {
-        matches!(self.protocol, Protocol::Http1 | Protocol::Http2)
+        self.protocol.is_http()
+    }
+
+    /// Returns whether a response can have been under way.
+    pub(super) fn may_cut_answer(&self) -> bool {
+        self.unfinished.is_some() || self.protocol == Protocol::Http2
     }
 }
 
@@ -171,8 +194,16 @@ fn is_request_open(dialogue: &Dialogue, side: Side) -> bool {
         _ if dialogue.client.is_some_and(|client| client != from_client) => false,
         Protocol::Http1 => dialogue.open_requests > 0 && spoke_last,
         Protocol::Http2 => dialogue.open_requests > 0,
-        Protocol::Opaque => spoke_last && dialogue.turn_bytes > FAREWELL_BYTES,
-        Protocol::Tls => spoke_last && dialogue.turn_bytes > TLS_FAREWELL_BYTES,
+        Protocol::Opaque | Protocol::Tls => spoke_last && has_request_size(dialogue),
+    }
+}
+
+/// Returns whether the last turn can be a request, as far as its size shows.
+pub(super) fn has_request_size(dialogue: &Dialogue) -> bool {
+    match dialogue.protocol {
+        Protocol::Http1 | Protocol::Http2 => true,
+        Protocol::Opaque => dialogue.turn_bytes > FAREWELL_BYTES,
+        Protocol::Tls => dialogue.turn_bytes > TLS_FAREWELL_BYTES,
     }
 }
 
@@ -202,11 +233,14 @@ impl Sighting {
     /// Returns the sign that this event shows, if it shows one. `may_hide_server` is set if some proxy hides the header
     /// `server`.
     pub(super) fn of(event: &SocketEvent, view: &SocketView, may_hide_server: bool) -> Option<Self> {
-        let is_local = view.role == SocketRole::Local && !view.is_primary && event.socket.owner.mark != ZTUNNEL_MARK;
-        let speaks_for_client = view.is_primary || is_local;
+        let speaks_for_client = Self::speaks_for_client(event, view);
+        let is_local = speaks_for_client && !view.is_primary;
         let new = |sign| Self::new(event, view, sign);
         match &event.change {
             SocketChange::Answered(answer) if speaks_for_client => Self::of_answer(answer, view, may_hide_server, new),
+            SocketChange::StatusUnknown if speaks_for_client => {
+                Some(Self { count: 0, ..new(Sign::Unknown(GapKind::GrpcStatus)) })
+            }
             SocketChange::Stalled(stall) if !is_sidecar_to_app(&event.socket) => {
                 let is_lost = stall.dialogue.is_some_and(|dialogue| dialogue.ports_changed);
                 let seen = new(if is_lost { Sign::StateLost } else { Sign::Hung }).with_wire_port(stall.dialogue);
@@ -223,6 +257,11 @@ impl Sighting {
             }
             _ => None,
         }
+    }
+
+    /// Returns whether the socket stands for its flow, or is a sidecar's socket to its application.
+    pub(super) fn speaks_for_client(event: &SocketEvent, view: &SocketView) -> bool {
+        view.is_primary || view.role == SocketRole::Local && event.socket.owner.mark != ZTUNNEL_MARK
     }
 
     /// Returns a sign if this event of a gateway's socket looks like the end of a request by one of the `timeouts`.
@@ -289,7 +328,7 @@ impl Sighting {
             }
             // UNKNOWN, INTERNAL, UNAVAILABLE and DATA_LOSS. The other statuses blame the call, like a 4xx.
             AnswerError::Trailers { grpc_status } => u64::from(matches!(grpc_status, 2 | 13..=15)),
-            AnswerError::StreamReset(code) => u64::from(!HARMLESS_RESETS.contains(&code)),
+            AnswerError::StreamReset(_) | AnswerError::StreamCut(_) => 1,
             AnswerError::GoAway(_) => u64::from(answer.open_requests),
         };
         let waited = answer.waited.map(Duration::from);
@@ -322,6 +361,11 @@ impl Sighting {
             return Some(Self { is_first: true, ..new(Sign::HandshakeFailed) });
         }
         let ending = Ending::of(at, close, view.side).filter(|ending| ending.by == Side::Server)?;
+        // After an interim response, the request still has no answer.
+        if ending.unfinished.is_some_and(|part| part != Unfinished::Head || dialogue.open_requests == 0) {
+            let seen = new(Sign::CutAnswer { reset: ending.reset });
+            return Some(Self { at: ending.at, waited: Some(ending.waited), ending: Some(ending), ..seen });
+        }
         let is_old = close.opened.is_none_or(|opened| ending.at.since(opened) >= IN_USE);
         let doubt = match ending {
             Ending { is_open: true, .. } if ending.is_http() => Doubt::None,
@@ -363,6 +407,11 @@ impl Sighting {
 
     /// Returns whether this is a failure only if a known reason explains it.
     pub(super) fn is_doubtful(&self) -> bool {
-        matches!(self.sign, Sign::Cut { doubt: Doubt::SpokeLast | Doubt::InUse, .. })
+        matches!(
+            self.sign,
+            Sign::Cut { doubt: Doubt::SpokeLast | Doubt::InUse, .. }
+                | Sign::Unanswered(Unanswered::Left)
+                | Sign::Unknown(_)
+        )
     }
 }

@@ -1,4 +1,4 @@
-//! What the probes see of a connection after its first bytes: error answers, stalls, and who spoke when.
+//! What the probes see of a connection after its first bytes: error answers, waits, stalls, and who spoke when.
 
 use super::{Direction, HttpResponse};
 use std::time::Duration;
@@ -39,6 +39,42 @@ pub struct Dialogue {
     pub ports_changed: bool,
     /// How often the peer has repeated its last payload.
     pub repeats: u8,
+    /// Set if a successful HTTP/1 response has begun, and has not reached the end that its head announced.
+    pub unfinished: Option<Unfinished>,
+}
+
+/// The part of an HTTP/1 response that is not complete.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Unfinished {
+    Head,
+    /// This many bytes of the `content-length` are missing. The count saturates.
+    Body(u32),
+    Chunks,
+}
+
+/// Requests that have waited for the start of their answer. Both sockets of a connection report them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Wait {
+    pub stage: WaitStage,
+    /// Without HTTP, all that the client sent since the last answer counts as one request.
+    pub requests: u16,
+    pub waited: Millis,
+    /// Whether the process that owns a server's socket has read the requests.
+    pub is_read: Option<bool>,
+    pub dialogue: Dialogue,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum WaitStage {
+    /// A server has left the requests unread for seconds. A client's socket reports this while any server of the node
+    /// does, or when an HTTP/1 request has waited for two minutes.
+    Waiting,
+    /// The same, for requests that were reported before. It repeats every 20 seconds.
+    StillWaiting,
+    /// The client has closed the connection, or has reset the stream.
+    GivenUp,
+    /// An answer without an error has begun after seconds.
+    Answered,
 }
 
 /// A duration in milliseconds, which keeps the events small.
@@ -85,8 +121,10 @@ pub enum AnswerError {
     Response { head: HttpResponse, grpc_status: Option<u8> },
     /// The trailers of a gRPC response that had begun well.
     Trailers { grpc_status: u8 },
-    /// RST_STREAM with this error code.
+    /// RST_STREAM with this error code, on a stream that had not ended.
     StreamReset(u32),
+    /// The same, if the response is known to have begun.
+    StreamCut(u32),
     /// GOAWAY with this error code.
     GoAway(u32),
 }
@@ -102,6 +140,12 @@ pub struct Stall {
     pub heard: u32,
     /// `None` if the probes read no payload.
     pub dialogue: Option<Dialogue>,
+}
+
+impl Protocol {
+    pub fn is_http(self) -> bool {
+        matches!(self, Self::Http1 | Self::Http2)
+    }
 }
 
 impl From<Millis> for Duration {

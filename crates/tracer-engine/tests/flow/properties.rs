@@ -313,6 +313,7 @@ prop_compose! {
         Dialogue {
             protocol, client: None, speaker, turns, turn_bytes, first_sent, first_received, open_requests, has_answered,
             pause, waited, quiet, since_end, crossing, wire_port: 9400, ports_changed, repeats: turns,
+            unfinished: (turns % 3 == 2).then_some(tracer_engine::socket::Unfinished::Chunks),
         }
     }
 }

@@ -2,7 +2,9 @@
 //! recorded on a real Istio. These tests have the other views: one node alone, pods without a sidecar, and imitations.
 
 mod changes;
+mod cut_answers;
 mod first;
+mod no_answer;
 mod traps;
 
 use crate::lab::{Cluster, Lab, endpoint, flows, ip, key};
@@ -46,6 +48,7 @@ const IDLE: Dialogue = Dialogue {
     wire_port: 0,
     ports_changed: false,
     repeats: 0,
+    unfinished: None,
 };
 const UNANSWERED: Dialogue =
     Dialogue { speaker: Direction::Sent, turns: 5, open_requests: 1, pause: Millis(900), ..IDLE };

@@ -255,6 +255,15 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
     PacketsLost / PeerSilent:
         "The peer stopped answering without a FIN or a reset: its pod or node is gone, or something drops all packets."
         "Check the peer's pod and node, and the NetworkPolicies and firewalls on the way; `connectionPool.tcp.tcpKeepalive` in a DestinationRule finds dead peers of idle connections.",
+    NoAnswer / RequestUnread:
+        "The requests reached the application's socket, but the application did not read them."
+        "Check whether the process is stopped, throttled or out of workers; a liveness probe that needs an answer from it restarts such a process.",
+    NoAnswer / RequestRead:
+        "The application had read the requests, but its caller gave up before an answer began."
+        "Find out what the handler waits for, such as a lock or a call of its own, or raise the caller's timeout if it needs that long.",
+    AnswerCut / AppEndedAnswer:
+        "The application ended its response before the body was complete, and its container did not exit."
+        "Read the application's log for that time: an error in a handler, a write timeout or a wrong `Content-Length` has this effect.",
     Passthrough / ServiceEntryNone:
         "A ServiceEntry with resolution NONE matched, so the proxy connected to the destination IP in plaintext."
         "If the call needs mutual TLS, declare the port in a headless Service that selects the pod, or narrow the ServiceEntry so that it does not cover pods." MutualTls,

@@ -447,6 +447,16 @@ reasons! {
         "Look for packet loss between the two pods: a NetworkPolicy or firewall rule that is newer than the connection, a route, or the MTU."
         log "None while the connection hangs. Source: `0 DC` when the client gives up. The destination can log `200 -` for a response that never arrived.",
         confirm ["kubectl exec SERVER -- ss -tin   # retrans, backoff and pmtu; also in the client's pod", "kubectl exec CLIENT -- cat /sys/class/net/eth0/mtu", IP_OWNER, "kubectl get nodes -o wide"];
+    NoAnswer = "no-answer": Rejected, Runtime, Observed, alerts [Failed], traits [WorkingRoute]
+        "Requests were sent, and no answer began while their client waited."
+        "Find out why the server is slow or stuck, or raise the client's timeout if it needs that long."
+        log "None while the request hangs. Both proxies: `0 DC downstream_remote_disconnect` when the client gives up.",
+        confirm [SERVER_LOG, "kubectl exec SERVER -- ss -tn   # Recv-Q has the unread bytes", "kubectl top pod SERVER --containers"];
+    AnswerCut = "answer-cut": Rejected, Runtime, Observed, alerts [Failed], traits [WorkingRoute]
+        "A response began with a success, but its connection or stream ended before the body was complete."
+        "Read the server's log for that time: an error in a handler, or a write timeout, ends a response after its status is sent."
+        log "Both proxies: the response's own status, such as `200`, with `UPE`, `UC` or `UR` and `upstream_reset_after_response_started`.",
+        confirm [SERVER_LOG, "kubectl logs SERVER --since=10m"];
     Passthrough = "passthrough": Unmeshed, Runtime, Predicted, alerts [Plaintext], traits []
         "The client's proxy has no route for this address and forwarded the bytes unchanged."
         "If the call needs mutual TLS, declare the port in a headless Service that selects the pod."

@@ -2,28 +2,74 @@
 
 use std::mem::{offset_of, size_of};
 
-use tracer_common::dialogue::{self as wire, AnswerBody, StallBody, TICK_SHIFT, UNKNOWN_TICKS, crossing, protocol};
+use tracer_common::dialogue::{
+    self as wire, AnswerBody, StallBody, TICK_SHIFT, UNKNOWN_TICKS, WaitBody, answer_part, answer_state, crossing,
+    protocol, reading, wait_stage,
+};
 use tracer_common::direction;
-use tracer_engine::socket::{Answer, Crossing, Dialogue, Direction, Millis, Protocol, Stall};
+use tracer_engine::socket::{
+    Answer, Crossing, Dialogue, Direction, Millis, Protocol, Socket, SocketChange, Stall, Unfinished, Wait, WaitStage,
+};
 use tracer_istio::net::Ktime;
 
 use super::{DecodeError, WireBytes};
 use crate::event_kind::EventKind;
-use crate::payload;
+use crate::payload::{self, FramePiece, FrameStart, Http2Connections};
 
-pub(super) fn decode_answer(body: &WireBytes<'_>, record_length: usize) -> Result<Answer, DecodeError> {
+/// Returns `None` if the answer is no error.
+pub(super) fn decode_answer(
+    body: &WireBytes<'_>,
+    record_length: usize,
+    (at, socket): (Ktime, &Socket),
+    connections: &mut Http2Connections,
+) -> Result<Option<SocketChange>, DecodeError> {
     let raw_direction = body.u32(offset_of!(AnswerBody, direction));
     let direction = parse_direction(raw_direction).ok_or(DecodeError::Direction(raw_direction))?;
     let start = size_of::<AnswerBody>();
     let end = start.checked_add(body.u32(offset_of!(AnswerBody, length)) as usize);
     let bytes = end.and_then(|end| body.0.get(start..end));
     let bytes = bytes.ok_or(DecodeError::Body { kind: EventKind::Answer, length: record_length })?;
-    Ok(Answer {
+    let state = body.u8(offset_of!(AnswerBody, state));
+    let answer = Answer {
         direction,
-        error: payload::parse_error(bytes, body.u16(offset_of!(AnswerBody, status))),
+        error: None,
         waited: Some(body.u32(offset_of!(AnswerBody, waited))).filter(|ticks| *ticks != UNKNOWN_TICKS).map(millis),
         open_requests: body.u16(offset_of!(AnswerBody, open_requests)),
-        is_first: body.u32(offset_of!(AnswerBody, is_first)) != 0,
+        is_first: state & answer_state::FIRST != 0,
+    };
+    let status = body.u16(offset_of!(AnswerBody, status));
+    if status != 0 {
+        return Ok(Some(SocketChange::Answered(Answer { error: Some(payload::parse_error(bytes, status)), ..answer })));
+    }
+    let start = FrameStart {
+        kind: body.u8(offset_of!(AnswerBody, frame_kind)),
+        flags: body.u8(offset_of!(AnswerBody, frame_flags)),
+        stream: body.u32(offset_of!(AnswerBody, stream)),
+        state,
+        answer,
+    };
+    let (serial, frame_left) = (offset_of!(AnswerBody, serial), offset_of!(AnswerBody, frame_left));
+    let piece = FramePiece { serial: body.u32(serial), start, frame_left: body.u32(frame_left) as usize, bytes };
+    Ok(connections.read(at, socket, piece))
+}
+
+pub(super) fn decode_wait(body: &WireBytes<'_>, at: Ktime) -> Option<Wait> {
+    Some(Wait {
+        stage: match body.u8(offset_of!(WaitBody, stage)) {
+            wait_stage::WAITING => WaitStage::Waiting,
+            wait_stage::STILL_WAITING => WaitStage::StillWaiting,
+            wait_stage::GIVEN_UP => WaitStage::GivenUp,
+            wait_stage::ANSWERED => WaitStage::Answered,
+            _ => return None,
+        },
+        requests: body.u16(offset_of!(WaitBody, requests)),
+        waited: millis(body.u32(offset_of!(WaitBody, waited))),
+        is_read: match body.u8(offset_of!(WaitBody, reading)) {
+            reading::READ => Some(true),
+            reading::UNREAD => Some(false),
+            _ => None,
+        },
+        dialogue: decode_dialogue(body, offset_of!(WaitBody, dialogue), at)?,
     })
 }
 
@@ -40,7 +86,7 @@ pub(super) fn decode_stall(body: &WireBytes<'_>, at: Ktime) -> Stall {
 /// Decodes the dialogue that begins at `start` in the body of an event of the time `at`.
 pub(super) fn decode_dialogue(body: &WireBytes<'_>, start: usize, at: Ktime) -> Option<Dialogue> {
     let wire = WireBytes(body.0.get(start..)?);
-    let byte = |at: usize| wire.array::<1>(at)[0];
+    let byte = |at: usize| wire.u8(at);
     let direction_at = |at: usize| parse_direction(u32::from(byte(at)).checked_sub(1)?);
     let speaker = direction_at(offset_of!(wire::Dialogue, speaker))?;
     let now = (at.0 >> TICK_SHIFT) as u32;
@@ -79,6 +125,14 @@ pub(super) fn decode_dialogue(body: &WireBytes<'_>, start: usize, at: Ktime) -> 
         wire_port: (wire.u32(offset_of!(wire::Dialogue, wire_ports)) >> 16) as u16,
         ports_changed: byte(offset_of!(wire::Dialogue, ports_changed)) != 0,
         repeats: byte(offset_of!(wire::Dialogue, repeats)),
+        unfinished: match byte(offset_of!(wire::Dialogue, answer_part)) {
+            answer_part::LINE_START..=answer_part::LINE_REST => Some(Unfinished::Head),
+            answer_part::BODY => {
+                Some(Unfinished::Body(wire.u64(offset_of!(wire::Dialogue, body_left)).try_into().unwrap_or(u32::MAX)))
+            }
+            answer_part::CHUNK_SIZE..=answer_part::CHUNK => Some(Unfinished::Chunks),
+            _ => None,
+        },
     })
 }
 

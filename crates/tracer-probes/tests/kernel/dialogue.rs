@@ -1,5 +1,9 @@
 //! Tests what the probes see after the first bytes: error answers, the story of a close, and stalls.
 
+mod bodies;
+mod http2;
+mod waits;
+
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
@@ -25,7 +29,11 @@ struct Pair {
 
 impl Pair {
     fn open() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a listener");
+        Self::open_at("127.0.0.1:0")
+    }
+
+    fn open_at(address: &str) -> Self {
+        let listener = TcpListener::bind(address).expect("a listener");
         let client = TcpStream::connect(listener.local_addr().expect("an address")).expect("a connection");
         let (server, _) = listener.accept().expect("a connection");
         for socket in [&client, &server] {
@@ -43,6 +51,18 @@ impl Pair {
     fn answer(&mut self, bytes: &[u8]) -> &mut Self {
         self.server.write_all(bytes).expect("a write");
         self.client.read_exact(&mut vec![0; bytes.len()]).expect("the answer");
+        self
+    }
+
+    /// Answers in segments whose sizes, up to `largest`, follow from the seed.
+    fn answer_in_pieces(&mut self, mut bytes: &[u8], mut seed: u64, largest: u64) -> &mut Self {
+        while !bytes.is_empty() {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            let size = usize::try_from(1 + (seed >> 33) % largest).expect("a size");
+            let (piece, rest) = bytes.split_at(size.min(bytes.len()));
+            self.answer(piece);
+            bytes = rest;
+        }
         self
     }
 

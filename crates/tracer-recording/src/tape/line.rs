@@ -6,7 +6,7 @@
 mod dialogue;
 
 use super::TapeInput;
-use dialogue::{Answer, Dialogue, Stall};
+use dialogue::{Answer, Dialogue, Stall, Wait};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -138,6 +138,8 @@ enum SocketChange {
         payload: Payload,
     },
     Answered(Answer),
+    StatusUnknown,
+    Waited(Wait),
     Stalled(Stall),
     Closed(Close),
     Found,
@@ -317,6 +319,8 @@ impl From<&socket::SocketChange> for SocketChange {
                 Self::FirstBytes { direction: (*direction).into(), payload: payload.into() }
             }
             socket::SocketChange::Answered(answer) => Self::Answered((*answer).into()),
+            socket::SocketChange::StatusUnknown => Self::StatusUnknown,
+            socket::SocketChange::Waited(wait) => Self::Waited((*wait).into()),
             socket::SocketChange::Stalled(stall) => Self::Stalled((*stall).into()),
             socket::SocketChange::Closed(close) => Self::Closed((*close).into()),
             socket::SocketChange::Found => Self::Found,
@@ -343,6 +347,8 @@ impl From<SocketChange> for socket::SocketChange {
                 Self::FirstBytes { direction: direction.into(), payload: payload.into() }
             }
             SocketChange::Answered(answer) => Self::Answered(answer.into()),
+            SocketChange::StatusUnknown => Self::StatusUnknown,
+            SocketChange::Waited(wait) => Self::Waited(wait.into()),
             SocketChange::Stalled(stall) => Self::Stalled(stall.into()),
             SocketChange::Closed(close) => Self::Closed(close.into()),
             SocketChange::Found => Self::Found,

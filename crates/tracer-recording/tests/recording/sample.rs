@@ -111,6 +111,7 @@ pub(crate) fn failure(count: u64) -> FlowRecord {
         details: "It was idle for 50 ms.".to_owned(),
         server_pod: None,
         push_again: None,
+        gap: None,
         fix: None,
     };
     FlowRecord { scope: VerdictScope::Failure, failure: Some(Box::new(failure)), ..record }

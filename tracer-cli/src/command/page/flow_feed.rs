@@ -2,8 +2,8 @@
 
 use crate::client::{DaemonClient, parse_status};
 use crate::records::{
-    OpenReports, RecordSource, RecordStream, SourceLine, SourceState, StreamEnd, StreamItem, TimeQuestion,
-    UnreadableGateways,
+    OpenReports, RecordSource, RecordStream, RecordedGaps, SourceLine, SourceState, StreamEnd, StreamItem,
+    TimeQuestion, UnreadableGateways,
 };
 use futures_util::FutureExt;
 use hyper::body::{Body, Bytes, Frame};
@@ -47,6 +47,7 @@ struct FlowFeed {
     has_records: bool,
     has_problems: bool,
     unreadable: UnreadableGateways,
+    gaps: RecordedGaps,
     open: OpenReports,
     /// The latest conclusion that was sent.
     sent: Option<PageConclusion>,
@@ -101,6 +102,7 @@ pub(super) async fn stream_records(
         has_records: false,
         has_problems: false,
         unreadable: UnreadableGateways::default(),
+        gaps: RecordedGaps::default(),
         open: OpenReports::default(),
         sent: None,
     };
@@ -177,6 +179,10 @@ impl FlowFeed {
                 return;
             }
             self.has_records = true;
+            // The conclusion has the gap. The table would count its record as a failed request.
+            if self.gaps.add(record) && self.concludes {
+                return;
+            }
             self.unreadable.add(record.gateway.as_deref());
             self.has_problems |= record.traffic == "app" && record.has_problem() && !self.open.try_add(record);
         }
@@ -207,7 +213,7 @@ impl FlowFeed {
         let mut coverage = Coverage::new(state.find_lack(source).or(lack));
         state.cover(source, question, false, &mut coverage);
         coverage.extend(state.find_other_nodes(source, question.range));
-        coverage.extend(self.unreadable.find_gap());
+        coverage.extend(self.unreadable.find_gap().into_iter().chain(self.gaps.find_gaps()));
         let concluded = PageConclusion {
             gaps: coverage.gaps(),
             conclusion: coverage.conclude(self.has_problems || !self.open.is_empty()).code(),

@@ -12,7 +12,7 @@ use super::series::{Report, ReportKind, Series, SeriesTable};
 use super::state::Successes;
 use super::subject::{NameMatches, Subject};
 use crate::records::outline::{FlowOutline, RecordNames};
-use crate::records::{ReportTraits, SourceLine, SourceState, TimeRange, shared_handshake};
+use crate::records::{RecordedGaps, ReportTraits, SourceLine, SourceState, TimeRange, shared_handshake};
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use tracer_api::{Code, Line, PodPlaces, Problem, Record};
@@ -37,6 +37,7 @@ pub(super) struct SearchResult {
     pub(super) flow_losses: u64,
     /// The first few assumptions on which the verdicts of the subject's records rest.
     pub(super) assumptions: BTreeSet<String>,
+    pub(super) gaps: RecordedGaps,
 }
 
 /// The flows and the failed requests of the subject.
@@ -120,6 +121,9 @@ impl SearchResult {
         }
         let has_leg = |kind: &str| record.legs.iter().any(|leg| leg.kind == kind);
         if subject.is_in(&names) {
+            if self.gaps.add(record) {
+                return;
+            }
             self.flows.add(subject, record);
             self.state.peers.add_record(record, range, |server| server.is_none_or(|own| subject.includes(own)));
             self.flow_losses += u64::from(record.events_lost > 0);

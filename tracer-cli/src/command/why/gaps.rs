@@ -40,6 +40,7 @@ pub(super) fn find_coverage(
         let says = format!("kernel events were lost during {}", count(result.flow_losses, "flow"));
         coverage.add(Gap::new(GapKind::EventsLost, says));
     }
+    coverage.extend(result.gaps.find_gaps());
     result.assumptions.iter().for_each(|assumption| coverage.add_note(GapKind::MeshConfig, assumption));
     coverage
 }

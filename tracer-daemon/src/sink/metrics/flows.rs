@@ -244,7 +244,7 @@ impl FlowMetrics {
 
     /// Counts the failed requests of a record, if it has any.
     fn count_failure(&mut self, record: &FlowRecord) {
-        let Some(failure) = &record.failure else { return };
+        let Some(failure) = record.failure.as_ref().filter(|failure| failure.count > 0) else { return };
         let labels = FailureLabels::of(record, failure);
         self.failures.add(labels, failure.count, record.at, &RecordOwner::of(record), &mut self.budget);
         self.evict(record.at);

@@ -28,6 +28,8 @@ convert_by_into! {
     Crossing, socket::Crossing;
     Dialogue, socket::Dialogue;
     AnswerError, socket::AnswerError;
+    Unfinished, socket::Unfinished;
+    WaitStage, socket::WaitStage;
 }
 
 impl Convert<Millis> for u32 {
@@ -51,10 +53,10 @@ impl<T, F: Convert<T>> Convert<Option<T>> for Option<F> {
 /// Defines structures with the same names and fields as in the engine. The fields after the semicolon have another type
 /// there.
 macro_rules! mirror_structs {
-    ($($name:ident { $($same:ident: $same_type:ty),*; $($field:ident: $type:ty),* })*) => {$(
+    ($($name:ident { $($same:ident: $same_type:ty),*; $($(#[$meta:meta])* $field:ident: $type:ty),* })*) => {$(
         #[derive(Serialize, Deserialize)]
         #[serde(rename_all = "kebab-case")]
-        pub(super) struct $name { $($same: $same_type,)* $($field: $type,)* }
+        pub(super) struct $name { $($same: $same_type,)* $($(#[$meta])* $field: $type,)* }
 
         impl From<socket::$name> for $name {
             fn from(socket::$name { $($same,)* $($field,)* }: socket::$name) -> Self {
@@ -75,10 +77,38 @@ mirror_structs! {
         turns: u8, turn_bytes: u16, first_sent: u16, first_received: u16, open_requests: u16, has_answered: bool,
         wire_port: u16, ports_changed: bool, repeats: u8;
         protocol: Protocol, client: Option<Direction>, speaker: Direction, pause: u32, waited: u32, quiet: u32,
-        since_end: u32, crossing: Option<Crossing>
+        since_end: u32, crossing: Option<Crossing>,
+        #[serde(default, skip_serializing_if = "Option::is_none")] unfinished: Option<Unfinished>
     }
+    Wait { requests: u16, is_read: Option<bool>; stage: WaitStage, waited: u32, dialogue: Dialogue }
     Answer { open_requests: u16, is_first: bool; direction: Direction, error: Option<AnswerError>, waited: Option<u32> }
     Stall { unacknowledged: u32, retransmits: u32, heard: u32; lasted: u32, dialogue: Option<Dialogue> }
+}
+
+/// Defines enums with the same names and variants as in the engine.
+macro_rules! mirror_variants {
+    ($($name:ident { $($variant:ident $(($value:ident: $type:ty))?),* })*) => {$(
+        #[derive(Serialize, Deserialize)]
+        #[serde(rename_all = "kebab-case")]
+        enum $name { $($variant $(($type))?,)* }
+
+        impl From<socket::$name> for $name {
+            fn from(from: socket::$name) -> Self {
+                match from { $(socket::$name::$variant $(($value))? => Self::$variant $(($value))?,)* }
+            }
+        }
+
+        impl From<$name> for socket::$name {
+            fn from(from: $name) -> Self {
+                match from { $($name::$variant $(($value))? => Self::$variant $(($value))?,)* }
+            }
+        }
+    )*};
+}
+
+mirror_variants! {
+    Unfinished { Head, Body(missing: u32), Chunks }
+    WaitStage { Waiting, StillWaiting, GivenUp, Answered }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -94,6 +124,7 @@ enum AnswerError {
     },
     Trailers(u8),
     StreamReset(u32),
+    StreamCut(u32),
     GoAway(u32),
 }
 
@@ -107,6 +138,7 @@ impl From<socket::AnswerError> for AnswerError {
             }
             socket::AnswerError::Trailers { grpc_status } => Self::Trailers(grpc_status),
             socket::AnswerError::StreamReset(code) => Self::StreamReset(code),
+            socket::AnswerError::StreamCut(code) => Self::StreamCut(code),
             socket::AnswerError::GoAway(code) => Self::GoAway(code),
         }
     }
@@ -122,6 +154,7 @@ impl From<AnswerError> for socket::AnswerError {
             }
             AnswerError::Trailers(grpc_status) => Self::Trailers { grpc_status },
             AnswerError::StreamReset(code) => Self::StreamReset(code),
+            AnswerError::StreamCut(code) => Self::StreamCut(code),
             AnswerError::GoAway(code) => Self::GoAway(code),
         }
     }

@@ -63,6 +63,7 @@ pub(crate) fn one_of_each() -> Vec<SocketEvent> {
         wire_port: 10,
         ports_changed: true,
         repeats: 11,
+        unfinished: Some(tracer_engine::socket::Unfinished::Body(12)),
     };
     let mut changes = vec![
         SocketChange::SynRetransmitted { since, count: 3, client_isn: Some(7) },

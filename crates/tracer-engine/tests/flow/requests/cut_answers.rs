@@ -1,0 +1,47 @@
+//! Responses that begin well, and end before their body is complete.
+
+use super::{CLIENT, IDLE, SECOND, SERVER, Scene, count, details};
+use tracer_engine::socket::{Answer, AnswerError, Dialogue, Direction, FinSender, Millis, SocketChange, Unfinished};
+use tracer_istio::verdict::{Cause, Reason};
+
+const CUT: Dialogue = Dialogue { unfinished: Some(Unfinished::Body(300)), ..IDLE };
+
+#[test]
+fn the_servers_node_knows_that_the_application_cut_a_body() {
+    let mut scene = Scene::new();
+    let (app, local) = scene.kept_alive_call();
+    scene.end(&local, FinSender::Peer, CUT);
+    scene.lab.wire.advance(SECOND);
+    scene.end(&app, FinSender::Peer, Dialogue { waited: Millis(1050), ..CUT });
+    let by_app = Some(Cause::AppEndedAnswer);
+    for (pods, cause) in [(&[CLIENT, SERVER][..], by_app), (&[SERVER], by_app), (&[CLIENT], None)] {
+        let record = scene.only_failure(pods);
+        assert_eq!(
+            (record.verdict.reason, record.verdict.cause(), count(&record)),
+            (Some(Reason::AnswerCut), cause, 1)
+        );
+        assert!(details(&record).contains("300 bytes before the end"), "{record:?}");
+    }
+}
+
+#[test]
+fn a_client_that_stops_a_download_has_not_failed() {
+    let mut scene = Scene::new();
+    let (app, local) = scene.kept_alive_call();
+    scene.end(&app, FinSender::This, CUT);
+    scene.end(&local, FinSender::This, CUT);
+    assert_eq!(scene.failures(&[CLIENT, SERVER]), []);
+}
+
+#[test]
+fn a_stream_that_is_reset_within_its_answer_is_cut() {
+    let mut scene = Scene::new();
+    let (app, local) = scene.kept_alive_call();
+    for socket in [local.client, app.client] {
+        let (error, waited) = (Some(AnswerError::StreamCut(0)), Some(Millis(500)));
+        let answer = Answer { direction: Direction::Received, error, waited, open_requests: 1, is_first: false };
+        scene.emit(socket, SocketChange::Answered(answer));
+    }
+    let verdict = scene.only_failure(&[CLIENT, SERVER]).verdict;
+    assert_eq!((verdict.reason, verdict.cause()), (Some(Reason::AnswerCut), Some(Cause::AppEndedAnswer)));
+}

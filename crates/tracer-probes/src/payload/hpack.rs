@@ -1,0 +1,248 @@
+//! Reads HPACK header blocks (RFC 7541), and follows the dynamic table without keeping any text.
+//!
+//! An entry of the table is only a [`Field`]: a status, or a sign of who wrote the answer. A reference counts from the
+//! newest entry, and an encoder never refers to an entry that it has evicted. So the sizes of the entries do not matter,
+//! and after a missed block, each entry that is added later is known again.
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+use std::str;
+use std::sync::LazyLock;
+
+use tracer_engine::socket::ResponseBody;
+
+use super::http::{classify_body, is_envoy};
+
+/// What is kept of a header field.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Field {
+    Other,
+    /// The name is in a part of the table that was not seen. The value may still be a phrase of Envoy.
+    Unknown(Option<ResponseBody>),
+    Authority,
+    /// 0 if the value is no status.
+    Status(u16),
+    GrpcStatus(Option<u8>),
+    GrpcMessage(Option<ResponseBody>),
+    ContentLength {
+        is_zero: bool,
+    },
+    Server {
+        is_envoy: bool,
+    },
+    ServiceTime,
+}
+
+/// The names that are read, each with its field for an empty value.
+const NAMES: [(&str, Field); 7] = [
+    (":authority", Field::Authority),
+    (":status", Field::Status(0)),
+    ("content-length", Field::ContentLength { is_zero: false }),
+    ("server", Field::Server { is_envoy: false }),
+    ("grpc-status", Field::GrpcStatus(None)),
+    ("grpc-message", Field::GrpcMessage(None)),
+    ("x-envoy-upstream-service-time", Field::ServiceTime),
+];
+
+/// The names in Huffman code. Each name has only one encoding, so the bytes can be compared without decoding.
+static HUFFMAN_NAMES: LazyLock<[Vec<u8>; NAMES.len()]> = LazyLock::new(|| {
+    NAMES.map(|(name, _)| {
+        let mut code = Vec::new();
+        httlib_huffman::encode(name.as_bytes(), &mut code).map(|()| code).unwrap_or_default()
+    })
+});
+
+const FIRST_DYNAMIC_INDEX: usize = 62;
+/// The least that an entry adds to the size of the table.
+const ENTRY_OVERHEAD: usize = 32;
+const DEFAULT_SIZE: usize = 4096;
+/// The size that browsers allow. Of a larger table, only the newest entries are known.
+const MAX_SIZE: usize = 65_536;
+
+/// The known entries of a dynamic table, newest first.
+#[derive(Clone, Debug)]
+pub(super) struct DynamicTable {
+    entries: VecDeque<Field>,
+    /// The largest number of entries that the encoder's table can have.
+    capacity: usize,
+}
+
+/// What a header block says. Of equal names, the first counts.
+#[derive(Clone, Default, Debug)]
+pub(super) struct Head<'b> {
+    pub authority: Option<Cow<'b, [u8]>>,
+    pub status: Option<u16>,
+    pub grpc_status: Option<u8>,
+    pub grpc_message: Option<ResponseBody>,
+    pub is_empty: Option<bool>,
+    pub is_envoy: Option<bool>,
+    pub has_service_time: bool,
+    /// A phrase of Envoy in a field whose name is unknown.
+    pub unnamed_phrase: Option<ResponseBody>,
+    /// Whether a field could not be read. A field that was not found may be this one.
+    pub has_unknown: bool,
+}
+
+#[derive(Clone, Copy)]
+struct HpackString<'b> {
+    is_huffman: bool,
+    bytes: &'b [u8],
+}
+
+impl Default for DynamicTable {
+    fn default() -> Self {
+        Self { entries: VecDeque::new(), capacity: DEFAULT_SIZE / ENTRY_OVERHEAD }
+    }
+}
+
+impl DynamicTable {
+    /// Forgets all entries, because a block that was not read may have moved them.
+    pub(super) fn forget(&mut self) {
+        self.entries = VecDeque::new();
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.entries.capacity() * size_of::<Field>()
+    }
+
+    /// Reads a block as far as it is valid, and applies it to the table.
+    pub(super) fn read<'b>(&mut self, mut block: &'b [u8]) -> Head<'b> {
+        let mut head = Head::default();
+        while !block.is_empty() {
+            if self.take_field(&mut block, &mut head).is_none() {
+                self.forget();
+                head.has_unknown = true;
+                break;
+            }
+        }
+        head
+    }
+
+    fn take_field<'b>(&mut self, block: &mut &'b [u8], head: &mut Head<'b>) -> Option<()> {
+        let (index_bits, is_added) = match *block.first()? {
+            0x80.. => {
+                head.add(self.look_up(take_integer(block, 7)?)?);
+                return Some(());
+            }
+            0x40.. => (6, true),
+            0x20.. => {
+                self.capacity = take_integer(block, 5)?.min(MAX_SIZE) / ENTRY_OVERHEAD;
+                self.entries.truncate(self.capacity);
+                return Some(());
+            }
+            _ => (4, false),
+        };
+        let name = match take_integer(block, index_bits)? {
+            0 => Field::named(take_string(block)?),
+            index => self.look_up(index)?,
+        };
+        let value = take_string(block)?;
+        if name == Field::Authority && head.authority.is_none() {
+            head.authority = value.decode();
+        }
+        let field = name.with_value(value);
+        head.add(field);
+        if is_added && self.capacity > 0 {
+            self.entries.truncate(self.capacity - 1);
+            self.entries.push_front(field);
+        }
+        Some(())
+    }
+
+    /// Returns an entry of the static table (appendix A) or of this one. The index 0 is invalid.
+    fn look_up(&self, index: usize) -> Option<Field> {
+        Some(match index {
+            0 => return None,
+            1 => Field::Authority,
+            8..=14 => Field::Status([200, 204, 206, 304, 400, 404, 500][index - 8]),
+            28 => Field::ContentLength { is_zero: false },
+            54 => Field::Server { is_envoy: false },
+            FIRST_DYNAMIC_INDEX.. => {
+                self.entries.get(index - FIRST_DYNAMIC_INDEX).copied().unwrap_or(Field::Unknown(None))
+            }
+            _ => Field::Other,
+        })
+    }
+}
+
+impl Field {
+    fn named(name: HpackString<'_>) -> Self {
+        let is_named = |((text, _), code): &(&(&str, Self), &Vec<u8>)| {
+            name.bytes == if name.is_huffman { code.as_slice() } else { text.as_bytes() }
+        };
+        NAMES.iter().zip(&*HUFFMAN_NAMES).find(is_named).map_or(Self::Other, |((_, field), _)| *field)
+    }
+
+    /// Returns the field with the same name and this value.
+    fn with_value(self, value: HpackString<'_>) -> Self {
+        let number = || str::from_utf8(&value.decode()?).ok()?.parse::<u16>().ok();
+        let body = || value.decode().filter(|text| !text.is_empty()).map(|text| classify_body(&text));
+        match self {
+            Self::Other | Self::Authority | Self::ServiceTime => self,
+            Self::Unknown(_) => Self::Unknown(body().filter(|body| body.is_phrase())),
+            Self::Status(_) => Self::Status(number().unwrap_or(0)),
+            Self::GrpcStatus(_) => Self::GrpcStatus(number().and_then(|status| status.try_into().ok())),
+            Self::GrpcMessage(_) => Self::GrpcMessage(body()),
+            Self::ContentLength { .. } => Self::ContentLength { is_zero: number() == Some(0) },
+            Self::Server { .. } => Self::Server { is_envoy: value.decode().is_some_and(|name| is_envoy(&name)) },
+        }
+    }
+}
+
+impl Head<'_> {
+    fn add(&mut self, field: Field) {
+        match field {
+            Field::Other | Field::Authority => {}
+            Field::Unknown(phrase) => (self.has_unknown, self.unnamed_phrase) = (true, self.unnamed_phrase.or(phrase)),
+            Field::Status(0) | Field::GrpcStatus(None) => self.has_unknown = true,
+            Field::Status(status) => self.status = self.status.or(Some(status)),
+            Field::GrpcStatus(status) => self.grpc_status = self.grpc_status.or(status),
+            Field::GrpcMessage(body) => self.grpc_message = self.grpc_message.or(body),
+            Field::ContentLength { is_zero } => self.is_empty = self.is_empty.or(Some(is_zero)),
+            Field::Server { is_envoy } => self.is_envoy = self.is_envoy.or(Some(is_envoy)),
+            Field::ServiceTime => self.has_service_time = true,
+        }
+    }
+}
+
+impl<'b> HpackString<'b> {
+    fn decode(self) -> Option<Cow<'b, [u8]>> {
+        if !self.is_huffman {
+            return Some(Cow::Borrowed(self.bytes));
+        }
+        let mut decoded = Vec::with_capacity(2 * self.bytes.len());
+        httlib_huffman::decode(self.bytes, &mut decoded, httlib_huffman::DecoderSpeed::FourBits).ok()?;
+        Some(Cow::Owned(decoded))
+    }
+}
+
+/// Takes a string literal from the block. Returns `None` if it is cut off.
+fn take_string<'b>(block: &mut &'b [u8]) -> Option<HpackString<'b>> {
+    let is_huffman = block.first()? & 0x80 != 0;
+    let length = take_integer(block, 7)?;
+    let (bytes, rest) = block.split_at_checked(length)?;
+    *block = rest;
+    Some(HpackString { is_huffman, bytes })
+}
+
+/// Takes an integer that begins in the low `prefix` bits of a byte. Returns `None` if it is cut off or larger than any
+/// sensible length, index or size.
+fn take_integer(block: &mut &[u8], prefix: u32) -> Option<usize> {
+    let (first, mut rest) = block.split_first()?;
+    let max_in_prefix = (1 << prefix) - 1;
+    let mut value = usize::from(*first) & max_in_prefix;
+    if value == max_in_prefix {
+        for shift in [0, 7, 14, 21] {
+            let (byte, after) = rest.split_first()?;
+            rest = after;
+            value += usize::from(byte & 0x7f) << shift;
+            if byte & 0x80 == 0 {
+                *block = rest;
+                return Some(value);
+            }
+        }
+        return None;
+    }
+    *block = rest;
+    Some(value)
+}

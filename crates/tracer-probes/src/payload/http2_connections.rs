@@ -1,0 +1,306 @@
+//! Follows the answers of each HTTP/2 connection: joins the pieces of the server's frames, and keeps HPACK's table.
+
+use std::borrow::Cow;
+use std::collections::HashMap;
+use std::time::Duration;
+
+use tracer_common::dialogue::answer_state::{BEGUN, DRAINING, ENDED};
+use tracer_common::dialogue::frame::{
+    CONTINUATION, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PUSH_PROMISE, REST, RST_STREAM,
+};
+use tracer_engine::socket::{Answer, AnswerError, Socket, SocketChange};
+use tracer_istio::net::{Cookie, Ktime, NetNs};
+
+use super::hpack::DynamicTable;
+use super::http2::{Frame, find_error};
+
+/// The memory of all connections. A network namespace can use half of what the others leave.
+const BUDGET: usize = 16 << 20;
+/// The largest header block that is read. Envoy's default limit is 60 KiB.
+const MAX_BLOCK: usize = 64 << 10;
+/// How often a connection reports that it has statuses that cannot be read.
+const GAP_INTERVAL: Duration = Duration::from_secs(20);
+const REFUSED_STREAM: u32 = 7;
+
+/// A piece of a server's frame, with the fields of `tracer_common::dialogue::AnswerBody`.
+#[derive(Clone, Copy, Debug)]
+pub struct FramePiece<'a> {
+    pub serial: u32,
+    pub start: FrameStart,
+    pub frame_left: usize,
+    /// The piece, and perhaps some of the next frames.
+    pub bytes: &'a [u8],
+}
+
+/// What the probes knew when a frame began.
+#[derive(Clone, Copy, Debug)]
+pub struct FrameStart {
+    pub kind: u8,
+    pub flags: u8,
+    pub stream: u32,
+    pub state: u8,
+    /// The event for this frame, if it turns out to be an error.
+    pub answer: Answer,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Http2Connections {
+    connections: HashMap<Cookie, Connection>,
+    used_by_netns: HashMap<NetNs, usize>,
+    used: usize,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Connection {
+    netns: NetNs,
+    next_serial: u32,
+    table: DynamicTable,
+    partial: Option<Box<PartialFrames>>,
+    gap_reported: Option<Ktime>,
+}
+
+/// A frame that is not complete, or a header block that goes on in a CONTINUATION frame.
+#[derive(Clone, Debug)]
+struct PartialFrames {
+    first: FrameStart,
+    /// The header block of the complete frames.
+    block: Vec<u8>,
+    current: FrameStart,
+    payload: Vec<u8>,
+}
+
+/// What a piece shows of an answer.
+enum Reading {
+    Nothing,
+    Error(Answer),
+    Unreadable,
+}
+
+impl Http2Connections {
+    /// Returns the event that this piece completes, if there is one.
+    pub fn read(&mut self, at: Ktime, socket: &Socket, piece: FramePiece<'_>) -> Option<SocketChange> {
+        let netns = socket.owner.netns;
+        let own = self.used_by_netns.get(&netns).copied().unwrap_or(0);
+        let has_room = own + self.used < BUDGET;
+        let mut unkept = Connection { netns, next_serial: piece.serial, ..Connection::default() };
+        let (connection, before) = match self.connections.get_mut(&socket.cookie) {
+            Some(connection) => {
+                let before = connection.size();
+                (connection, before)
+            }
+            None if has_room => (self.connections.entry(socket.cookie).or_insert(unkept), 0),
+            None => (&mut unkept, size_of::<Connection>()),
+        };
+        let mut reading = connection.read(piece);
+        if !has_room && connection.size() > before {
+            let has_lost_block = connection.abandon_block();
+            connection.table.forget();
+            reading = if has_lost_block { Reading::Unreadable } else { reading };
+        }
+        let change = match reading {
+            Reading::Error(answer) => Some(SocketChange::Answered(answer)),
+            Reading::Unreadable if connection.gap_reported.is_none_or(|last| at.since(last) >= GAP_INTERVAL) => {
+                connection.gap_reported = Some(at);
+                Some(SocketChange::StatusUnknown)
+            }
+            Reading::Unreadable | Reading::Nothing => None,
+        };
+        let (netns, after) = (connection.netns, connection.size());
+        self.account(netns, before, after);
+        change
+    }
+
+    pub fn close(&mut self, cookie: Cookie) {
+        if !self.connections.is_empty()
+            && let Some(connection) = self.connections.remove(&cookie)
+        {
+            self.account(connection.netns, connection.size(), 0);
+        }
+    }
+
+    fn account(&mut self, netns: NetNs, before: usize, after: usize) {
+        if before == after {
+            return;
+        }
+        self.used = self.used + after - before;
+        let own = self.used_by_netns.entry(netns).or_default();
+        *own = *own + after - before;
+        if *own == 0 {
+            self.used_by_netns.remove(&netns);
+        }
+    }
+}
+
+impl Connection {
+    fn size(&self) -> usize {
+        let of_partial = |partial: &PartialFrames| {
+            size_of::<PartialFrames>() + partial.block.capacity() + partial.payload.capacity()
+        };
+        size_of::<Self>() + self.table.heap_bytes() + self.partial.as_deref().map_or(0, of_partial)
+    }
+
+    /// Drops the frames that are not complete. Returns whether there were any.
+    fn abandon_block(&mut self) -> bool {
+        let had_block = self.partial.take().is_some();
+        if had_block {
+            self.table.forget();
+        }
+        had_block
+    }
+
+    fn read(&mut self, piece: FramePiece<'_>) -> Reading {
+        let is_continued = matches!(piece.start.kind, REST | CONTINUATION);
+        let has_missed = piece.serial != self.next_serial || !is_continued && self.partial.is_some();
+        self.next_serial = piece.serial.wrapping_add(1);
+        if has_missed {
+            self.partial = None;
+            self.table.forget();
+        }
+        match self.join(piece, is_continued) {
+            Reading::Nothing if has_missed => Reading::Unreadable,
+            reading => reading,
+        }
+    }
+
+    fn join(&mut self, piece: FramePiece<'_>, is_continued: bool) -> Reading {
+        let (bytes, rest) = piece.bytes.split_at(piece.frame_left.min(piece.bytes.len()));
+        let mut frames = match self.partial.take() {
+            Some(partial) => *partial,
+            // The start was missed, so the table is forgotten already.
+            None if is_continued => return Reading::Nothing,
+            None => PartialFrames { first: piece.start, block: Vec::new(), current: piece.start, payload: Vec::new() },
+        };
+        if piece.start.kind == CONTINUATION {
+            frames.current = piece.start;
+        }
+        if frames.block.len() + frames.payload.len() + piece.frame_left > MAX_BLOCK {
+            self.table.forget();
+            return Reading::Unreadable;
+        }
+        let payload = append(std::mem::take(&mut frames.payload), bytes);
+        if bytes.len() < piece.frame_left {
+            self.partial = Some(Box::new(PartialFrames { payload: payload.into_owned(), ..frames }));
+            return Reading::Nothing;
+        }
+        let (first, current) = (frames.first, frames.current.frame(&payload));
+        if !matches!(first.kind, HEADERS | PUSH_PROMISE) {
+            return first.reading(first.find_reset(&payload));
+        }
+        let Some(part) = current.header_block() else {
+            self.table.forget();
+            return Reading::Unreadable;
+        };
+        let block = append(std::mem::take(&mut frames.block), part);
+        if current.flags & END_HEADERS == 0 {
+            self.partial = Some(Box::new(PartialFrames { block: block.into_owned(), ..frames }));
+            return Reading::Nothing;
+        }
+        let head = self.table.read(&block);
+        if first.kind == PUSH_PROMISE || first.state & ENDED != 0 {
+            return Reading::Nothing;
+        }
+        let error = find_error(&head, &first.frame(&[]), rest);
+        let is_last = first.flags & END_STREAM != 0;
+        let lacks_status =
+            if is_last { head.grpc_status.is_none() } else { head.status.is_none() && first.state & BEGUN == 0 };
+        if error.is_none() && head.has_unknown && lacks_status { Reading::Unreadable } else { first.reading(error) }
+    }
+}
+
+fn append(mut earlier: Vec<u8>, bytes: &[u8]) -> Cow<'_, [u8]> {
+    if earlier.is_empty() {
+        return Cow::Borrowed(bytes);
+    }
+    earlier.extend_from_slice(bytes);
+    Cow::Owned(earlier)
+}
+
+impl FrameStart {
+    fn frame<'a>(&self, payload: &'a [u8]) -> Frame<'a> {
+        Frame { kind: self.kind, flags: self.flags, stream: self.stream, length: payload.len(), payload }
+    }
+
+    fn reading(&self, error: Option<AnswerError>) -> Reading {
+        if error.is_some() { Reading::Error(Answer { error, ..self.answer }) } else { Reading::Nothing }
+    }
+
+    /// A stream that is reset before its end has failed, whatever the code: Envoy up to 1.36 sends `NO_ERROR`. Only a
+    /// stream that is refused after a GOAWAY has not, because the client repeats it on another connection.
+    fn find_reset(&self, payload: &[u8]) -> Option<AnswerError> {
+        let code_at = |at: usize| payload.get(at..)?.first_chunk().copied().map(u32::from_be_bytes);
+        match self.kind {
+            GOAWAY => code_at(4).filter(|code| *code != 0).map(AnswerError::GoAway),
+            RST_STREAM if self.state & ENDED != 0 || payload.len() != 4 => None,
+            RST_STREAM if self.state & BEGUN != 0 => code_at(0).map(AnswerError::StreamCut),
+            RST_STREAM => code_at(0)
+                .filter(|code| *code != REFUSED_STREAM || self.state & DRAINING == 0)
+                .map(AnswerError::StreamReset),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tracer_engine::socket::{Direction, SocketOwner};
+    use tracer_istio::net::Endpoint;
+
+    const INTERNAL: &[u8] = b"\x40\x0bgrpc-status\x0213";
+    const FAILED: Option<AnswerError> = Some(AnswerError::Trailers { grpc_status: 13 });
+
+    fn socket(netns: u32, cookie: u64) -> Socket {
+        let address = Endpoint::new([10, 0, 0, 1].into(), 80);
+        let owner = SocketOwner { netns: NetNs(netns), ..SocketOwner::default() };
+        Socket { cookie: Cookie(cookie), local: address, remote: address, owner }
+    }
+
+    fn trailers(serial: u32, bytes: &[u8]) -> FramePiece<'_> {
+        let answer =
+            Answer { direction: Direction::Received, error: None, waited: None, open_requests: 1, is_first: false };
+        let start = FrameStart { kind: HEADERS, flags: END_HEADERS | END_STREAM, stream: 1, state: BEGUN, answer };
+        FramePiece { serial, start, frame_left: bytes.len(), bytes }
+    }
+
+    fn error_of(change: Option<&SocketChange>) -> Option<AnswerError> {
+        if let Some(SocketChange::Answered(answer)) = change { answer.error } else { None }
+    }
+
+    #[test]
+    fn a_block_that_is_missed_or_broken_makes_the_table_unknown() {
+        let oversized = FramePiece { frame_left: MAX_BLOCK + 1, ..trailers(1, b"") };
+        let cut = FramePiece { frame_left: 9, ..trailers(1, b"\x88") };
+        let invalid = [&b"\x80"[..], b"\x40\x7f\xff\xff\xff\xff\xff", b"\x40\x05a"].map(|block| trailers(1, block));
+        for between in [None, Some(oversized), Some(cut)].into_iter().chain(invalid.map(Some)) {
+            let (mut all, socket) = (Http2Connections::default(), socket(1, 1));
+            assert_eq!(error_of(all.read(Ktime(0), &socket, trailers(0, INTERNAL)).as_ref()), FAILED);
+            let pieces = between.into_iter().chain([trailers(2, b"\xbe"), trailers(3, b"\xbe")]);
+            let changes: Vec<_> = pieces.filter_map(|piece| all.read(Ktime(0), &socket, piece)).collect();
+            assert_eq!(changes, [SocketChange::StatusUnknown], "{between:?}");
+        }
+    }
+
+    #[test]
+    fn a_status_with_a_huffman_error_is_a_gap_and_keeps_the_table() {
+        let (mut all, socket) = (Http2Connections::default(), socket(1, 1));
+        all.read(Ktime(0), &socket, trailers(0, INTERNAL));
+        let broken = all.read(Ktime(0), &socket, trailers(1, b"\x7e\x84\xff\xff\xff\xff"));
+        assert_eq!(broken, Some(SocketChange::StatusUnknown));
+        assert_eq!(error_of(all.read(Ktime(0), &socket, trailers(2, b"\xbf")).as_ref()), FAILED);
+    }
+
+    #[test]
+    fn one_namespace_leaves_room_for_the_others() {
+        let mut all = Http2Connections::default();
+        let bytes = [0; 30_000];
+        for cookie in 0..2000 {
+            all.read(Ktime(0), &socket(1, cookie), FramePiece { frame_left: 60_000, ..trailers(0, &bytes) });
+        }
+        assert!(all.used < BUDGET / 2 + MAX_BLOCK, "{}", all.used);
+        let other = socket(2, 5000);
+        all.read(Ktime(0), &other, trailers(0, INTERNAL));
+        assert_eq!(error_of(all.read(Ktime(0), &other, trailers(1, b"\xbe")).as_ref()), FAILED);
+        (0..2000).chain([5000]).for_each(|cookie| all.close(Cookie(cookie)));
+        assert_eq!((all.used, all.used_by_netns.len()), (0, 0));
+    }
+}

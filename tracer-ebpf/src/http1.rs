@@ -1,0 +1,328 @@
+//! Follows plaintext HTTP/1: counts the requests that wait, reports errors, and knows whether a response is complete.
+//!
+//! A status is read only while a request waits, and only at the start of a segment or at the known end of a response. So
+//! a body that looks like a response is not mistaken for one. Of a head, only the headers that frame the body are read.
+
+use core::ffi::c_void;
+
+use tracer_common::dialogue::answer_part::{
+    BODY, CHUNK, CHUNK_EXTENSION, CHUNK_SIZE, LENGTH, LINE_REST, LINE_START, NONE, STATUS,
+};
+use tracer_common::dialogue::{AnswerBody, protocol};
+
+use crate::answers::{DONE, MORE, Payload, open_requests, ticks_since};
+use crate::packet::ReadPacket;
+use crate::waits;
+
+/// The length of `HTTP/1.1 200`.
+const STATUS_LINE: u8 = 12;
+const HTTP1_PREFIX: u64 = u64::from_le_bytes(*b"HTTP/1.\0");
+/// A larger body or chunk is taken for a misread one.
+const MAX_LENGTH: u64 = 1 << 48;
+
+/// Returns whether these four bytes begin a request.
+#[inline(always)]
+pub fn is_method(start: [u8; 4]) -> bool {
+    const fn word(bytes: [u8; 4]) -> u32 {
+        u32::from_ne_bytes(bytes)
+    }
+    let start = u32::from_ne_bytes(start);
+    start == word(*b"GET ")
+        || start == word(*b"POST")
+        || start == word(*b"PUT ")
+        || start == word(*b"DELE")
+        || start == word(*b"HEAD")
+        || start == word(*b"OPTI")
+        || start == word(*b"PATC")
+        || start == word(*b"CONN")
+}
+
+#[inline(always)]
+pub fn follow(payload: &mut Payload<'_>, is_in_order: bool) {
+    if payload.is_from_client() {
+        return note_request(payload, is_in_order);
+    }
+    if payload.socket.dialogue.answer_part != NONE {
+        skip_missed_bytes(payload);
+    } else if !expect_status(payload, is_in_order) {
+        return;
+    }
+    payload.repeat(read_part);
+    if payload.socket.dialogue.answer_part == STATUS || position(payload) < payload.segment.length {
+        payload.socket.dialogue.answer_part = NONE;
+    }
+}
+
+#[inline(always)]
+fn note_request(payload: &mut Payload<'_>, is_in_order: bool) {
+    let Some(start) = payload.read::<4>(0) else { return };
+    if !is_in_order || !is_method(start) {
+        return;
+    }
+    let socket = &mut *payload.socket;
+    // A request at the start of a turn resets the count. A response that was not recognized would otherwise leave one
+    // request open forever.
+    if payload.begins_turn {
+        socket.dialogue.requests = socket.dialogue.answers;
+        socket.dialogue.answer_part = NONE;
+        socket.reader.has_head_request = 0;
+    }
+    socket.dialogue.requests = socket.dialogue.requests.wrapping_add(1);
+    socket.reader.asked_at = payload.now;
+    socket.reader.is_ending = u8::from(start == *b"CONN");
+    socket.reader.has_head_request |= u8::from(start == *b"HEAD");
+}
+
+/// Returns whether a status can be read at the start of this segment, or has just been completed by it.
+#[inline(always)]
+fn expect_status(payload: &mut Payload<'_>, is_in_order: bool) -> bool {
+    if open_requests(&payload.socket.dialogue) == 0 {
+        return false;
+    }
+    let is_split = payload.socket.reader.status_length != 0;
+    if !is_in_order {
+        payload.socket.reader.status_length = 0;
+        if payload.begins_turn || is_split {
+            payload.socket.dialogue.answers = payload.socket.dialogue.requests;
+        }
+        return false;
+    }
+    if is_split || payload.begins_turn && payload.segment.length < u32::from(STATUS_LINE) {
+        let Some(status) = read_split_status(payload) else { return false };
+        (payload.socket.reader.status, payload.socket.reader.status_length) = (status, STATUS_LINE);
+    }
+    payload.socket.dialogue.answer_part = STATUS;
+    payload.socket.reader.next_frame[0] = payload.segment.sequence;
+    true
+}
+
+/// A segment can overtake another one. That does no harm within a body or a chunk.
+#[inline(always)]
+fn skip_missed_bytes(payload: &mut Payload<'_>) {
+    let missed = (position(payload) as i32).min(0).unsigned_abs();
+    let dialogue = &mut payload.socket.dialogue;
+    if missed == 0 {
+        return;
+    }
+    if matches!(dialogue.answer_part, BODY | CHUNK) && u64::from(missed) <= dialogue.body_left {
+        dialogue.body_left -= u64::from(missed);
+        advance(payload, missed);
+    } else {
+        dialogue.answer_part = NONE;
+    }
+}
+
+/// Returns the position in the payload of the next byte to read.
+#[inline(always)]
+fn position(payload: &Payload<'_>) -> u32 {
+    payload.socket.reader.next_frame[0].wrapping_sub(payload.segment.sequence)
+}
+
+#[inline(always)]
+fn advance(payload: &mut Payload<'_>, by: u32) {
+    payload.socket.reader.next_frame[0] = payload.socket.reader.next_frame[0].wrapping_add(by);
+}
+
+extern "C" fn read_part(_: *const c_void, _: *const c_void, _: *const c_void, payload: &mut Payload<'_>) -> i64 {
+    let at = position(payload);
+    if at >= payload.segment.length {
+        return DONE;
+    }
+    let part = payload.socket.dialogue.answer_part;
+    let (length, next) = match part {
+        NONE => return DONE,
+        STATUS => (0, read_status_line(payload, at)),
+        LINE_START => read_header_name(payload, at),
+        LINE_REST => find_line_end(payload, at),
+        BODY | CHUNK => skip_body(payload, at, part),
+        _ => (1, read_digit(payload, at, part)),
+    };
+    advance(payload, length);
+    payload.socket.dialogue.answer_part = next;
+    MORE
+}
+
+/// Handles the status of a response, and returns the next part.
+#[inline(always)]
+fn read_status_line(payload: &mut Payload<'_>, at: u32) -> u8 {
+    let is_split = payload.socket.reader.status_length != 0;
+    let status = if is_split { payload.socket.reader.status } else { read_status(payload, at) };
+    payload.socket.reader.status_length = 0;
+    if open_requests(&payload.socket.dialogue) == 0 {
+        return NONE;
+    }
+    if status == 0 {
+        // Otherwise, this is the body of an earlier response to pipelined requests.
+        if is_split || payload.begins_turn && at == 0 {
+            let dialogue = &mut payload.socket.dialogue;
+            dialogue.answers = dialogue.requests;
+            if dialogue.has_answered == 0 {
+                dialogue.protocol = protocol::OPAQUE;
+            }
+        }
+        return NONE;
+    }
+    if matches!(status, 100 | 102..200) {
+        payload.socket.reader.after_head = STATUS;
+        return LINE_REST;
+    }
+    let waited = ticks_since(payload.socket.reader.asked_at, payload.now);
+    if status < 400 {
+        waits::note_answer(payload.socket, waited);
+    } else if payload.emits_answers() {
+        payload.emit(AnswerBody { status, ..payload.describe(waited) }, at, payload.segment.length - at);
+    }
+    let has_body = payload.emits_answers() && !matches!(status, 204 | 304 | 400..);
+    let socket = &mut *payload.socket;
+    socket.dialogue.answers = socket.dialogue.answers.wrapping_add(1);
+    socket.dialogue.has_answered = 1;
+    if status == 101 || status < 400 && socket.reader.is_ending != 0 {
+        socket.dialogue.protocol = protocol::OPAQUE;
+        return NONE;
+    }
+    // Without a header that frames it, the body ends with the connection.
+    socket.reader.after_head = NONE;
+    socket.dialogue.body_left = 0;
+    // An error has failed already, so its end does not matter.
+    if has_body && socket.reader.has_head_request == 0 { LINE_REST } else { NONE }
+}
+
+/// Returns the status at this position, or 0 if no status line begins there.
+#[expect(clippy::many_single_char_names, reason = "each name is one byte of the status line")]
+#[inline(always)]
+fn read_status(payload: &Payload<'_>, at: u32) -> u16 {
+    let Some([a, b, c, d, e, f, g, _, space, x, y, z]) = payload.read::<12>(at) else { return 0 };
+    let [x, y, z] = [x, y, z].map(|digit| u16::from(digit.wrapping_sub(b'0')));
+    let is_status = u64::from_le_bytes([a, b, c, d, e, f, g, 0]) == HTTP1_PREFIX && space == b' ';
+    if is_status && x < 10 && y < 10 && z < 10 { x * 100 + y * 10 + z } else { 0 }
+}
+
+/// Reads a part of a status line that is spread over several segments. Returns `None` until the line is complete.
+#[inline(always)]
+fn read_split_status(payload: &mut Payload<'_>) -> Option<u16> {
+    let Payload { ctx, socket, segment, .. } = payload;
+    let seen = u32::from(socket.reader.status_length);
+    let length = segment.length;
+    let byte_at = |position: u32| {
+        let at = position.checked_sub(seen).filter(|at| *at < length)?;
+        ctx.read_bytes::<1>(segment.offset + at).map(|[byte]| byte)
+    };
+    if seen == 0 {
+        socket.reader.status = 0;
+    }
+    if byte_at(0).is_some_and(|byte| byte != b'H') || byte_at(8).is_some_and(|byte| byte != b' ') {
+        return Some(0);
+    }
+    for position in [9, 10, 11] {
+        if let Some(digit) = byte_at(position) {
+            socket.reader.status = socket.reader.status.wrapping_mul(10).wrapping_add(u16::from(digit & 0xf));
+        }
+    }
+    if seen + length >= u32::from(STATUS_LINE) {
+        return Some(socket.reader.status);
+    }
+    socket.reader.status_length = (seen + length) as u8;
+    None
+}
+
+/// Returns a word that has this byte eight times.
+const fn spread(byte: u8) -> u64 {
+    u64::from_ne_bytes([byte; 8])
+}
+
+/// Reads the start of a line of the head. Returns the number of bytes to skip, and the next part.
+#[inline(always)]
+fn read_header_name(payload: &mut Payload<'_>, at: u32) -> (u32, u8) {
+    const fn word(bytes: [u8; 8]) -> u64 {
+        u64::from_le_bytes(bytes)
+    }
+    const CONTENT_LENGTH: [u64; 2] = [word(*b"content-"), word(*b"length:\0")];
+    const TRANSFER_ENCODING: [u64; 2] = [word(*b"transfer"), word(*b"-encodin")];
+    let words = payload.ctx.load::<[u64; 2]>((payload.segment.offset + at) as usize);
+    // Near the end of the segment, only the end of the head can be recognized.
+    let [first, second] = words.unwrap_or_else(|_| [payload.read::<1>(at).map_or(0, |[byte]| byte.into()), 0]);
+    let socket = &mut *payload.socket;
+    let after_head = socket.reader.after_head;
+    let lower = [first | spread(0x20), second | spread(0x20)];
+    match first as u8 {
+        b'\r' => (1, LINE_START),
+        b'\n' if after_head == BODY && socket.dialogue.body_left == 0 => (1, STATUS),
+        b'\n' => {
+            if after_head == CHUNK_SIZE {
+                socket.dialogue.body_left = 0;
+            }
+            (1, after_head)
+        }
+        _ if after_head == NONE && lower[0] == CONTENT_LENGTH[0] && lower[1] << 8 == CONTENT_LENGTH[1] << 8 => {
+            socket.reader.after_head = BODY;
+            (15, LENGTH)
+        }
+        _ if after_head != STATUS && lower[0] == TRANSFER_ENCODING[0] && lower[1] == TRANSFER_ENCODING[1] => {
+            socket.reader.after_head = CHUNK_SIZE;
+            (16, LINE_REST)
+        }
+        _ => (1, LINE_REST),
+    }
+}
+
+/// Searches up to 32 bytes for the end of the line. Returns the number of bytes to skip, and the next part.
+#[inline(always)]
+fn find_line_end(payload: &Payload<'_>, at: u32) -> (u32, u8) {
+    const WINDOW: u32 = 32;
+    // At the end of the segment, the window begins before `at`. The headers of IP and TCP leave room for that.
+    let length = (payload.segment.length - at).min(WINDOW);
+    let start = (payload.segment.offset + at + length).wrapping_sub(WINDOW);
+    let Ok([a, b, c, d]) = payload.ctx.load::<[u64; 4]>(start as usize) else { return (0, NONE) };
+    let found = find_newlines(a) | find_newlines(b) << 8 | find_newlines(c) << 16 | find_newlines(d) << 24;
+    let found = found >> ((WINDOW - length) & 31);
+    // The bits up to the lowest set one. BPF has no instruction for `trailing_zeros`.
+    if found == 0 { (length, LINE_REST) } else { ((found ^ (found - 1)).count_ones(), LINE_START) }
+}
+
+/// Returns one bit for each byte of the word. It is set if the byte is a line feed.
+#[inline(always)]
+fn find_newlines(word: u64) -> u32 {
+    const GATHER: u64 = 0x0102_0408_1020_4080;
+    let other = word ^ spread(b'\n');
+    let is_zero = !((other & spread(0x7f)).wrapping_add(spread(0x7f)) | other) & spread(0x80);
+    ((is_zero >> 7).wrapping_mul(GATHER) >> 56) as u32
+}
+
+/// Reads one byte of a body's length or of the line before a chunk, and returns the next part.
+#[inline(always)]
+fn read_digit(payload: &mut Payload<'_>, at: u32, part: u8) -> u8 {
+    let Some([byte]) = payload.read::<1>(at) else { return NONE };
+    let left = &mut payload.socket.dialogue.body_left;
+    match (part, byte) {
+        _ if *left > MAX_LENGTH => return NONE,
+        (LENGTH, b'0'..=b'9') => *left = *left * 10 + u64::from(byte & 0xf),
+        (LENGTH, b' ' | b'\t') | (CHUNK_EXTENSION, ..b'\n' | 0x0b..) => {}
+        (LENGTH, b'\n') => return LINE_START,
+        (LENGTH, _) => return LINE_REST,
+        // The last chunk. Trailers are not followed.
+        (_, b'\n') if *left == 0 => return NONE,
+        (_, b'\n') => {
+            *left += 2;
+            return CHUNK;
+        }
+        (_, b'0'..=b'9') => *left = *left * 16 + u64::from(byte & 0xf),
+        (_, b'a'..=b'f' | b'A'..=b'F') => *left = *left * 16 + u64::from(byte & 0xf) + 9,
+        (_, b'\r' | b';' | b' ' | b'\t') => return CHUNK_EXTENSION,
+        _ => return NONE,
+    }
+    part
+}
+
+/// Returns the number of bytes of a body or a chunk in this segment, and the next part.
+#[inline(always)]
+fn skip_body(payload: &mut Payload<'_>, at: u32, part: u8) -> (u32, u8) {
+    let left = &mut payload.socket.dialogue.body_left;
+    let length = (*left).min(u64::from(payload.segment.length - at));
+    *left -= length;
+    let next = match part {
+        _ if *left != 0 => part,
+        BODY => STATUS,
+        _ => CHUNK_SIZE,
+    };
+    (length as u32, next)
+}

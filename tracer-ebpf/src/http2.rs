@@ -1,0 +1,374 @@
+//! Follows plaintext HTTP/2 from one frame header to the next, and keeps the state of each stream.
+//!
+//! The daemon follows HPACK's dynamic table. So it gets every header block of the server that can change this table or
+//! show an error, in pieces if the block spans segments.
+
+use core::ffi::c_void;
+
+use aya_ebpf::macros::map;
+use aya_ebpf::maps::Array;
+use tracer_common::MAX_FIRST_BYTES;
+use tracer_common::dialogue::frame::{
+    CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, PUSH_PROMISE, REST, RST_STREAM, SETTINGS,
+    WINDOW_UPDATE,
+};
+use tracer_common::dialogue::{AnswerBody, UNKNOWN_TICKS, answer_state};
+
+use crate::answers::{DONE, MORE, Payload, SHORT_ANSWER, excess, open_requests, ticks_since};
+use crate::waits;
+
+const PREFACE_LENGTH: u32 = 24;
+const FRAME_HEADER: u32 = 9;
+/// HPACK's reference to `:status: 200`.
+const STATUS_OK: u8 = 0x88;
+
+/// The recent streams, by a hash of their socket and number. An entry has a tag, the bits `ASKED` and `BEGUN`, and in its
+/// lower half the start time, which becomes 0 when the stream ends. A stream without an entry has an unknown state.
+#[map]
+static STREAMS: Array<u64> = Array::with_max_entries(STREAM_SLOTS, 0);
+const STREAM_SLOTS: u32 = 1 << 16;
+const TAG_SHIFT: u32 = 34;
+/// The request is complete.
+const ASKED: u64 = 1 << 33;
+/// The response has begun.
+const BEGUN: u64 = 1 << 32;
+/// An open stream keeps its slot for this many ticks. The close of its connection does not free the slot.
+const PROTECTED: u32 = 120_000;
+
+#[derive(Clone, Copy)]
+struct Frame {
+    length: u32,
+    kind: u8,
+    flags: u8,
+    stream: u32,
+}
+
+/// The slot of a stream in `STREAMS`.
+struct Stream {
+    slot: *mut u64,
+    tag: u64,
+    entry: u64,
+}
+
+impl Stream {
+    /// The streams of one socket get consecutive slots.
+    #[inline(always)]
+    fn find(payload: &Payload<'_>, number: u32) -> Option<Self> {
+        let hash = payload.socket.cookie.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let slot = STREAMS.get_ptr_mut(((hash >> 48) as u32).wrapping_add(number >> 1) & (STREAM_SLOTS - 1))?;
+        // SAFETY: an aligned word of a map.
+        Some(Self { slot, tag: u64::from(hash as u32 ^ number) << TAG_SHIFT, entry: unsafe { slot.read_volatile() } })
+    }
+
+    #[inline(always)]
+    fn is_known(&self) -> bool {
+        (self.entry ^ self.tag) >> TAG_SHIFT == 0
+    }
+
+    #[inline(always)]
+    fn has_ended(&self, payload: &Payload<'_>, number: u32) -> bool {
+        if self.is_known() { self.entry as u32 == 0 } else { payload.socket.reader.last_ended == number }
+    }
+
+    /// Returns whether the client has sent its whole request, and has heard nothing of it.
+    #[inline(always)]
+    fn is_waiting(&self) -> bool {
+        self.is_known() && self.entry & (ASKED | BEGUN) == ASKED
+    }
+
+    #[inline(always)]
+    fn age(&self, now: u32) -> u32 {
+        if self.is_known() { ticks_since(self.entry as u32, now) } else { UNKNOWN_TICKS }
+    }
+
+    #[inline(always)]
+    fn write(&self, entry: u64) {
+        // SAFETY: an aligned word of a map.
+        unsafe { self.slot.write_volatile(entry) };
+    }
+
+    #[inline(always)]
+    fn end(&self, payload: &mut Payload<'_>, number: u32) {
+        payload.socket.reader.last_ended = number;
+        if self.is_known() {
+            self.write(self.tag);
+        }
+    }
+}
+
+#[inline(always)]
+fn index(payload: &Payload<'_>) -> usize {
+    (payload.direction & 1) as usize
+}
+
+/// Returns the position in the payload of the next frame. It is negative if an earlier segment began its header.
+#[inline(always)]
+fn position(payload: &Payload<'_>) -> i32 {
+    payload.socket.reader.next_frame[index(payload)].wrapping_sub(payload.segment.sequence) as i32
+}
+
+#[inline(always)]
+pub fn follow(payload: &mut Payload<'_>, is_in_order: bool, is_first: bool) {
+    find_first_frame(payload, is_in_order, is_first);
+    payload.repeat(read_next);
+    let (index, length) = (index(payload), payload.segment.length);
+    let at = position(payload);
+    let unread = (length as i32).wrapping_sub(at);
+    if unread <= 0 {
+        return;
+    }
+    if unread >= FRAME_HEADER as i32 || payload.socket.reader.has_lost_frames[index] != 0 {
+        return lose_frames(payload);
+    }
+    let bits = 8 * (unread as u32).min(length);
+    let last = payload.read::<8>(length.wrapping_sub(8)).map_or(0, u64::from_be_bytes);
+    let split = &mut payload.socket.reader.split_header[index];
+    *split = if at < 0 { split.wrapping_shl(bits) } else { 0 } | last & u64::MAX.wrapping_shr(64 - bits);
+}
+
+#[inline(always)]
+fn find_first_frame(payload: &mut Payload<'_>, is_in_order: bool, is_first: bool) {
+    let (index, at, sequence) = (index(payload), position(payload), payload.segment.sequence);
+    let is_from_client = payload.is_from_client();
+    if is_first && payload.socket.reader.has_lost_frames[index] == 0 {
+        // The preface is missing if it arrived before the socket existed (trap 18).
+        let has_preface = is_from_client && payload.read::<4>(0) == Some(*b"PRI ");
+        payload.socket.reader.next_frame[index] = sequence.wrapping_add(if has_preface { PREFACE_LENGTH } else { 0 });
+        return;
+    }
+    if at < 0 && !is_in_order {
+        lose_frames(payload);
+    }
+    let reader = &mut payload.socket.reader;
+    if reader.has_lost_frames[index] != 0 {
+        // Most segments begin with a frame, so try the start of this one.
+        reader.next_frame[index] = sequence;
+    } else if !is_from_client && reader.unsent != 0 && at < reader.unsent as i32 {
+        (reader.unsent, reader.serial) = (0, reader.serial.wrapping_add(1));
+    }
+}
+
+/// Notes that frames were not read. They may have ended any stream, so none counts as open any more.
+#[inline(always)]
+fn lose_frames(payload: &mut Payload<'_>) {
+    let (index, is_from_client) = (index(payload), payload.is_from_client());
+    let socket = &mut *payload.socket;
+    socket.reader.has_lost_frames[index] = 1;
+    if is_from_client {
+        (socket.dialogue.requests, socket.reader.asked) = (socket.dialogue.answers, socket.reader.begun);
+    } else {
+        (socket.dialogue.answers, socket.reader.begun) = (socket.dialogue.requests, socket.reader.asked);
+        (socket.reader.unsent, socket.reader.serial) = (0, socket.reader.serial.wrapping_add(1));
+    }
+}
+
+/// Reads one frame header, or emits one more piece of a frame.
+extern "C" fn read_next(_: *const c_void, _: *const c_void, _: *const c_void, payload: &mut Payload<'_>) -> i64 {
+    let (at, length) = (position(payload) as u32, payload.segment.length);
+    let (is_from_client, unsent) = (payload.is_from_client(), payload.socket.reader.unsent);
+    let (start, body) = if !is_from_client && unsent != 0 {
+        let start = at.wrapping_sub(unsent);
+        if start >= length {
+            return DONE;
+        }
+        (start, AnswerBody { frame_kind: REST, frame_left: unsent, ..payload.describe(UNKNOWN_TICKS) })
+    } else {
+        let start = at.wrapping_add(FRAME_HEADER);
+        if start > length {
+            return DONE;
+        }
+        let Some(frame) = read_frame(payload, at) else { return DONE };
+        let index = index(payload);
+        payload.socket.reader.has_lost_frames[index] = 0;
+        payload.socket.reader.next_frame[index] = payload.segment.sequence.wrapping_add(start + frame.length);
+        if is_from_client {
+            note_client_frame(payload, frame);
+            return MORE;
+        }
+        let Some(body) = note_server_frame(payload, frame, start) else { return MORE };
+        (start, body)
+    };
+    emit_piece(payload, body, start);
+    MORE
+}
+
+#[inline(always)]
+fn emit_piece(payload: &mut Payload<'_>, body: AnswerBody, start: u32) {
+    let available = payload.segment.length - start;
+    let piece = body.frame_left.min(available).min(MAX_FIRST_BYTES as u32);
+    // The body of an error is in a later frame.
+    let may_have_body =
+        body.frame_kind == HEADERS && body.frame_flags & END_STREAM == 0 && payload.read(start) != Some([STATUS_OK]);
+    let length = if may_have_body { available.min(SHORT_ANSWER as u32).max(piece) } else { piece };
+    let serial = payload.socket.reader.serial;
+    (payload.socket.reader.unsent, payload.socket.reader.serial) = (body.frame_left - piece, serial.wrapping_add(1));
+    payload.emit(AnswerBody { serial, ..body }, start, length);
+}
+
+/// Reads a frame header. If the frames' boundaries were lost, only a header that fits the connection well counts.
+#[inline(always)]
+fn read_frame(payload: &Payload<'_>, at: u32) -> Option<Frame> {
+    /// How far a stream's number may be from the latest known one.
+    const NEAR: u32 = 4096;
+    let reader = &payload.socket.reader;
+    let [start @ .., last] = payload.read::<9>(at)?;
+    let mut word = u64::from_be_bytes(start);
+    if (at as i32) < 0 {
+        let bits = 8 * at.wrapping_neg();
+        let rest = (u64::MAX >> 1).wrapping_shr(bits - 1);
+        word = reader.split_header[index(payload)].wrapping_shl(64 - bits) | word & rest;
+    }
+    let (kind, stream) = ((word >> 32) as u8, (word as u32) << 8 | u32::from(last));
+    let frame = Frame { length: (word >> 40) as u32, kind, flags: (word >> 24) as u8, stream };
+    if reader.has_lost_frames[index(payload)] == 0 {
+        return (stream >> 31 == 0).then_some(frame);
+    }
+    let is_near = reader.last_stream == 0 || stream.wrapping_sub(reader.last_stream).wrapping_add(NEAR) < 2 * NEAR;
+    let fits = match kind {
+        DATA | HEADERS | RST_STREAM => stream & 1 == 1 && is_near,
+        SETTINGS | PING | GOAWAY => stream == 0,
+        WINDOW_UPDATE => frame.length == 4,
+        _ => false,
+    };
+    (frame.length >> 16 == 0 && fits).then_some(frame)
+}
+
+#[inline(always)]
+fn note_client_frame(payload: &mut Payload<'_>, frame: Frame) {
+    let is_new = frame.kind == HEADERS && frame.stream > payload.socket.reader.last_stream;
+    let is_complete = frame.kind <= HEADERS && frame.flags & END_STREAM != 0;
+    if !is_new && !is_complete && frame.kind != RST_STREAM {
+        return;
+    }
+    let Some(mut stream) = Stream::find(payload, frame.stream) else { return };
+    if frame.kind == RST_STREAM {
+        return note_cancel(payload, &stream, frame.stream);
+    }
+    let socket = &mut *payload.socket;
+    if is_new {
+        socket.reader.last_stream = frame.stream;
+        // After a GOAWAY, the server ignores new streams, and the client repeats them on another connection.
+        if socket.reader.is_ending != 0 {
+            return;
+        }
+        socket.dialogue.requests = socket.dialogue.requests.wrapping_add(1);
+        if stream.entry as u32 == 0 || ticks_since(stream.entry as u32, payload.now) > PROTECTED {
+            stream.entry = stream.tag | u64::from(payload.now);
+            stream.write(stream.entry);
+        }
+    }
+    if is_complete && stream.is_known() && stream.entry as u32 != 0 && stream.entry & (ASKED | BEGUN) == 0 {
+        stream.write(stream.entry | ASKED);
+        if excess(socket.reader.asked, socket.reader.begun) == 0 {
+            socket.reader.asked_at = payload.now;
+        }
+        socket.reader.asked = socket.reader.asked.wrapping_add(1);
+    }
+}
+
+#[inline(always)]
+fn note_cancel(payload: &mut Payload<'_>, stream: &Stream, number: u32) {
+    if stream.has_ended(payload, number) {
+        return;
+    }
+    stream.end(payload, number);
+    let socket = &mut *payload.socket;
+    if open_requests(&socket.dialogue) != 0 {
+        socket.dialogue.requests = socket.dialogue.requests.wrapping_sub(1);
+    }
+    if stream.is_waiting() {
+        if excess(socket.reader.asked, socket.reader.begun) != 0 {
+            socket.reader.asked = socket.reader.asked.wrapping_sub(1);
+        }
+        waits::note_give_up(socket, 1, stream.age(payload.now));
+    }
+}
+
+/// Returns the event for the frame, if the daemon needs it. `start` is the position after its header.
+#[inline(always)]
+fn note_server_frame(payload: &mut Payload<'_>, frame: Frame, start: u32) -> Option<AnswerBody> {
+    let Frame { length, kind, flags, stream } = frame;
+    let ends = kind == RST_STREAM || kind <= HEADERS && flags & END_STREAM != 0;
+    if !ends && !matches!(kind, HEADERS | CONTINUATION | PUSH_PROMISE | GOAWAY) {
+        return None;
+    }
+    let mut body = payload.describe(UNKNOWN_TICKS);
+    (body.stream, body.frame_left, body.frame_kind, body.frame_flags) = (stream, length, kind, flags);
+    if payload.socket.reader.is_ending != 0 {
+        body.state |= answer_state::DRAINING;
+    }
+    if kind == GOAWAY {
+        note_goaway(payload, start);
+    } else if ends || kind == HEADERS {
+        note_answer(payload, &mut body, ends);
+    }
+    let is_needed = match kind {
+        DATA => false,
+        RST_STREAM => body.state & answer_state::ENDED == 0,
+        _ => !is_plain_success(payload, frame, start),
+    };
+    (is_needed && payload.emits_answers()).then_some(body)
+}
+
+/// Updates the state of a stream, and adds its former state to the event.
+#[inline(always)]
+fn note_answer(payload: &mut Payload<'_>, body: &mut AnswerBody, ends: bool) {
+    let number = body.stream;
+    let Some(stream) = Stream::find(payload, number) else { return };
+    // The server pushes the streams with even numbers.
+    if stream.has_ended(payload, number) || number & 1 == 0 {
+        body.state |= answer_state::ENDED;
+        return;
+    }
+    body.waited = stream.age(payload.now);
+    if stream.is_known() && stream.entry & BEGUN != 0 {
+        body.state |= answer_state::BEGUN;
+    }
+    if ends {
+        stream.end(payload, number);
+    } else if stream.is_known() {
+        stream.write(stream.entry | BEGUN);
+    }
+    let socket = &mut *payload.socket;
+    if ends && open_requests(&socket.dialogue) != 0 {
+        socket.dialogue.answers = socket.dialogue.answers.wrapping_add(1);
+    }
+    if stream.is_waiting() {
+        if excess(socket.reader.asked, socket.reader.begun) != 0 {
+            socket.reader.begun = socket.reader.begun.wrapping_add(1);
+        }
+        socket.reader.asked_at = payload.now;
+        if !ends {
+            waits::note_answer(socket, body.waited);
+        }
+    }
+    socket.dialogue.has_answered = 1;
+}
+
+#[inline(always)]
+fn note_goaway(payload: &mut Payload<'_>, start: u32) {
+    let [last_stream, code] = [0, 4].map(|at| payload.read::<4>(start + at).map_or(0, u32::from_be_bytes));
+    let socket = &mut *payload.socket;
+    let ignored = if code == 0 { socket.reader.last_stream.saturating_sub(last_stream) / 2 } else { u32::MAX };
+    let ended = ignored.min(open_requests(&socket.dialogue).into()) as u16;
+    socket.dialogue.answers = socket.dialogue.answers.wrapping_add(ended);
+    socket.dialogue.has_answered = 1;
+    socket.reader.is_ending = 1;
+}
+
+/// Returns whether the frame begins a response with the status 200, and has only references of one byte. Such a block
+/// leaves HPACK's table as it is. Most heads of a busy connection are like that.
+#[inline(always)]
+fn is_plain_success(payload: &Payload<'_>, frame: Frame, start: u32) -> bool {
+    const REFERENCES: u64 = u64::from_ne_bytes([0x80; 8]);
+    if frame.kind != HEADERS || frame.flags != END_HEADERS || frame.length.wrapping_sub(1) >= 16 {
+        return false;
+    }
+    let Some(bytes) = payload.read::<16>((start + frame.length).wrapping_sub(16)) else { return false };
+    let [high, low] = [0, 8].map(|at| u64::from_be_bytes([0, 1, 2, 3, 4, 5, 6, 7].map(|byte| bytes[at + byte])));
+    // The block is at the end of these bytes. `first` is the word that has its first byte.
+    let bits = 8 * ((frame.length - 1) & 7);
+    let (first, rest) = if frame.length > 8 { (high, low) } else { (low, u64::MAX) };
+    let before = u64::MAX.wrapping_shl(bits);
+    first.wrapping_shr(bits) as u8 == STATUS_OK && (first | before) & rest & REFERENCES == REFERENCES
+}
