@@ -26,6 +26,8 @@ pub(crate) enum BenchTask {
     Kernel(BenchFlags),
     /// Measure later packets, open flows and failing requests, beside a released version
     Failures(BenchFlags),
+    /// Measure the count and the cost of gRPC's errors through two real sidecars, beside a released version
+    Grpc(BenchFlags),
     /// Measure what an ingress gateway with 5,000 requests a second costs the daemon
     Gateway(BenchFlags),
     /// Measure what 10,000 NetworkPolicies cost the daemon and `explain`, beside a released version
@@ -51,6 +53,7 @@ pub(crate) fn start_benchmark(workspace: &Workspace, task: &BenchTask) -> Result
         BenchTask::Fleet(flags) => ("fleet", flags, &[Part::MeshPrograms, Part::KubernetesApi, Part::IstioCrds]),
         BenchTask::Kernel(flags) => ("kernel", flags, &[Part::MeshPrograms]),
         BenchTask::Failures(flags) => ("failures", flags, &[Part::MeshPrograms]),
+        BenchTask::Grpc(flags) => ("grpc", flags, &Part::DEMO),
         BenchTask::Gateway(flags) => ("gateway", flags, &[Part::MeshPrograms]),
         BenchTask::NetworkPolicy(flags) => {
             ("network-policy", flags, &[Part::MeshPrograms, Part::KubernetesApi, Part::IstioCrds])

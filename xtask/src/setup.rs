@@ -37,6 +37,8 @@ pub(crate) enum Part {
     RustSrc,
     BpfLinker,
     Envoy,
+    /// gRPC's Python library and an older Envoy.
+    GrpcPeers,
     CargoDeny,
     CargoFuzz,
     /// etcd, kube-apiserver and kubectl.
@@ -123,6 +125,7 @@ impl Part {
             Part::RustSrc => rust_tools::missing_rust_src(),
             Part::BpfLinker => rust_tools::missing_bpf_linker(workspace),
             Part::Envoy => prebuilt::missing_envoy(workspace),
+            Part::GrpcPeers => prebuilt::missing_grpc_peers(workspace),
             Part::CargoDeny => rust_tools::missing_cargo_deny(workspace),
             Part::CargoFuzz => rust_tools::missing_cargo_fuzz(workspace),
             Part::KubernetesApi => kubernetes::missing_api(workspace),
@@ -153,6 +156,7 @@ impl Part {
             Part::RustSrc => rust_tools::install_rust_src(workspace),
             Part::BpfLinker => rust_tools::install_bpf_linker(workspace),
             Part::Envoy => prebuilt::install_envoy(workspace),
+            Part::GrpcPeers => prebuilt::install_grpc_peers(workspace),
             Part::CargoDeny => rust_tools::install_cargo_deny(workspace),
             Part::CargoFuzz => rust_tools::install_cargo_fuzz(workspace),
             Part::KubernetesApi | Part::KubernetesNode => kubernetes::install(workspace),

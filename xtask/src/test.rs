@@ -92,7 +92,7 @@ impl TestPart {
                 setup::ensure(workspace, &Part::TEST)?;
                 run_ordinary_tests(workspace, |program| !program.is_default_member)
             }
-            Self::Slow => self.run_ignored_tests(workspace, &Part::TEST, "--tests"),
+            Self::Slow => self.run_ignored_tests(workspace, &[&Part::TEST[..], &[Part::GrpcPeers]].concat(), "--tests"),
             Self::Demo => Ok(run_demos(workspace)),
             Self::Probes => as_one_test(check::probes::check_rebuild),
             Self::Vm => vm::run_kernel_tests(workspace),

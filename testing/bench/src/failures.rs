@@ -36,7 +36,7 @@ pub(crate) struct FailureBenchArgs {
     released: PathBuf,
     /// Repeat each comparison this many times
     #[arg(long, default_value_t = 8)]
-    pairs: usize,
+    pub(crate) pairs: usize,
     /// Use the debug build, to test the benchmark itself
     #[arg(long)]
     debug: bool,
@@ -46,30 +46,46 @@ pub(crate) struct FailureBenchArgs {
 }
 
 /// The environment, and the folders with the program of each version: first the new one, then the released one.
-struct VersionPair {
-    environment: BenchEnvironment,
-    folders: [PathBuf; 2],
+pub(crate) struct VersionPair {
+    pub(crate) environment: BenchEnvironment,
+    pub(crate) folders: [PathBuf; 2],
+}
+
+impl VersionPair {
+    pub(crate) fn prepare(workspace: &Workspace, folder: &str, args: &FailureBenchArgs) -> Result<Self> {
+        let FailureBenchArgs { released, debug, .. } = args;
+        let released = fs::canonicalize(released).with_context(|| format!("cannot find {}", released.display()))?;
+        ensure!(
+            released.ends_with("mesh-tracer"),
+            "cannot use {}: its file name must be mesh-tracer",
+            released.display()
+        );
+        let profile = if *debug { Profile::Dev } else { Profile::Release };
+        let environment = BenchEnvironment::build(workspace, folder, profile)?.with_pods()?;
+        Ok(Self { folders: [environment.programs.clone(), released.with_file_name("")], environment })
+    }
+}
+
+impl FailureBenchArgs {
+    /// Prints the report, and returns whether every figure meets its bound.
+    pub(crate) fn print(&self, report: &BenchReport) -> Result<bool> {
+        println!("\n{}", report.markdown());
+        if let Some(file) = &self.json {
+            report.write_json(file)?;
+        }
+        Ok(report.meets_bounds())
+    }
 }
 
 /// Runs the benchmark. Returns whether every figure meets its bound.
 pub(crate) fn run_failure_bench(workspace: &Workspace, args: &FailureBenchArgs) -> Result<bool> {
-    let FailureBenchArgs { released, pairs, debug, json } = args;
-    let released = fs::canonicalize(released).with_context(|| format!("cannot find {}", released.display()))?;
-    ensure!(released.ends_with("mesh-tracer"), "cannot use {}: its file name must be mesh-tracer", released.display());
-    let profile = if *debug { Profile::Dev } else { Profile::Release };
-    let environment = BenchEnvironment::build(workspace, "bench-failures", profile)?.with_pods()?;
-    let folders = [environment.programs.clone(), released.with_file_name("")];
-    let versions = VersionPair { environment, folders };
+    let versions = VersionPair::prepare(workspace, "bench-failures", args)?;
     let mut report = BenchReport::default();
-    measure_packets(&versions, *pairs, &mut report)?;
-    measure_storm(&versions, *pairs, &mut report)?;
+    measure_packets(&versions, args.pairs, &mut report)?;
+    measure_storm(&versions, args.pairs, &mut report)?;
     measure_open_flows(&versions, &mut report)?;
     measure_failures(&versions, &mut report)?;
-    println!("\n{}", report.markdown());
-    if let Some(file) = json {
-        report.write_json(file)?;
-    }
-    Ok(report.meets_bounds())
+    args.print(&report)
 }
 
 impl VersionPair {

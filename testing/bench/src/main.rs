@@ -13,6 +13,7 @@ mod export;
 mod failures;
 mod fleet;
 mod gateway;
+mod grpc;
 mod kernel;
 mod report;
 mod storm;
@@ -81,6 +82,8 @@ enum Benchmark {
     },
     /// Measure later packets, open flows and failing requests, beside a released version
     Failures(failures::FailureBenchArgs),
+    /// Measure the count and the cost of gRPC's errors through two real sidecars, beside a released version
+    Grpc(failures::FailureBenchArgs),
     /// Measure what an ingress gateway with 5,000 requests a second costs the daemon
     Gateway(gateway::GatewayBenchArgs),
     /// Measure the daemon and `explain` with 10,000 NetworkPolicies, beside a released version
@@ -110,6 +113,7 @@ fn main() -> ExitCode {
         }
         Benchmark::Cluster { pods, json } => cluster::run_cluster_bench(&workspace, pods, json.as_deref()),
         Benchmark::Failures(args) => failures::run_failure_bench(&workspace, &args),
+        Benchmark::Grpc(args) => grpc::run_grpc_bench(&workspace, &args),
         Benchmark::Gateway(args) => gateway::run_gateway_bench(&workspace, &args),
         Benchmark::NetworkPolicy(args) => engine::network_policy::run_policy_bench(&workspace, &args),
         Benchmark::Fleet { json } => fleet::run_fleet_bench(&workspace, json.as_deref()),

@@ -2,6 +2,7 @@
 //! connection with much data). The cost of a tracer is the difference between a run with the tracer and a run without
 //! it.
 
+pub mod grpc;
 pub mod keep_alive;
 
 use std::io::{Read, Write};

@@ -1,4 +1,4 @@
-//! Runs gofmt and `go vet`, eslint and `tsc --checkJs`, and shellcheck on the files that are not exempt.
+//! Runs gofmt and `go vet`, eslint and `tsc --checkJs`, ruff and shellcheck on the files that are not exempt.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -32,11 +32,12 @@ const EXEMPT: [&str; 13] = [
 /// Runs one tool on files, whose paths are relative to a folder.
 type Lint = fn(&Workspace, &Path, &[&Path]) -> Result<()>;
 
-const LINTS: [(&str, Linters, Lint); 5] = [
+const LINTS: [(&str, Linters, Lint); 6] = [
     ("gofmt", Linters::Go, gofmt),
     ("go vet", Linters::Go, go_vet),
     ("eslint", Linters::JavaScript, eslint),
     ("tsc", Linters::JavaScript, tsc),
+    ("ruff", Linters::Python, ruff),
     ("shellcheck", Linters::Shell, shellcheck),
 ];
 
@@ -67,6 +68,7 @@ fn linters_for(path: &Path, text: &str) -> Option<Linters> {
         _ if is_exempt(path) => None,
         Some("go") => Some(Linters::Go),
         Some("js" | "mjs" | "cjs") => Some(Linters::JavaScript),
+        Some("py") => Some(Linters::Python),
         Some("sh" | "bash") => Some(Linters::Shell),
         _ => is_shell.then_some(Linters::Shell),
     }
@@ -101,6 +103,11 @@ fn tsc(workspace: &Workspace, root: &Path, files: &[&Path]) -> Result<()> {
     tsc.args(["--allowJs", "--checkJs", "--noEmit", "--strict", "--skipLibCheck", "--pretty", "false"]);
     tsc.args(["--target", "es2023", "--module", "preserve", "--moduleDetection", "force"]);
     run_without_exempt(tsc.args(files), root)
+}
+
+fn ruff(workspace: &Workspace, root: &Path, files: &[&Path]) -> Result<()> {
+    let mut ruff = Linters::Python.command(workspace, "ruff")?;
+    shell::run(ruff.args(["check", "--isolated", "--no-cache", "--quiet"]).args(files).current_dir(root))
 }
 
 fn shellcheck(workspace: &Workspace, root: &Path, files: &[&Path]) -> Result<()> {
@@ -196,6 +203,12 @@ mod tests {
         let good = "import { count } from \"./why.js\";\ndocument.title = count(0).toFixed();\n";
         assert_judges("eslint", "page/www/new.js", [good, &format!("{good}const unused = 1;\n")], &beside);
         assert_judges("tsc", "page/www/new.js", [good, &good.replace("toFixed", "toUpperCase")], &beside);
+    }
+
+    #[test]
+    #[ignore = "full: downloads ruff"]
+    fn ruff_finds_an_unknown_name() {
+        assert_judges("ruff", "new.py", ["print(1)\n", "print(one)\n"], &[]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The linters for Go, JavaScript and shell scripts. Each is installed when it is first needed.
+//! The linters for Go, JavaScript, Python and shell scripts. Each is installed when it is first needed.
 //!
 //! The packages of conda-forge are for x86-64. On other machines, `go`, `gofmt`, `node`, `npm` and `shellcheck` must be
 //! on the PATH.
@@ -21,6 +21,8 @@ pub(crate) enum Linters {
     Go,
     /// `eslint` and `tsc`.
     JavaScript,
+    /// `ruff`. Only tests are written in Python, so there is no type checker.
+    Python,
     /// `shellcheck`.
     Shell,
 }
@@ -67,6 +69,8 @@ const SHELLCHECK: [Download; 1] = [Download {
     sha256: "09335c4ce927c3c47ffbe4f13c18b21cc0bf7b661dba8f7caba699f9e9f26bf3",
 }];
 
+const RUFF: &str = "ruff==0.17.8";
+
 /// The files that pin eslint and TypeScript.
 const NPM_FILES: [(&str, &str); 2] = [
     ("package.json", include_str!("../../linters/package.json")),
@@ -95,6 +99,7 @@ impl Linters {
         }
         let files: &[_] = match self {
             Self::JavaScript => &[NPM_FILES[0], NPM_FILES[1], (ESLINT_CONFIG, ESLINT_RULES)],
+            Self::Python => &[("requirements.txt", RUFF)],
             Self::Go | Self::Shell => &[],
         };
         let inputs = packages.iter().map(|package| package.sha256).chain(files.iter().map(|(_, text)| *text));
@@ -104,7 +109,9 @@ impl Linters {
         }
         eprintln!("setup: the linters for {self:?} files");
         let build_folder = downloads::create_build_folder(workspace, name)?;
-        if downloads::HAS_CONDA_PACKAGES {
+        if self == Self::Python {
+            super::prebuilt::unpack_wheels(&[RUFF], &build_folder)?;
+        } else if downloads::HAS_CONDA_PACKAGES {
             downloads::unpack_conda(packages, &build_folder)?;
         }
         for (file, text) in files {
@@ -135,6 +142,7 @@ impl Linters {
         match self {
             Self::Go => ("lint-go", &GO, &["go", "gofmt"]),
             Self::JavaScript => ("lint-javascript", &NODE, &["node", "npm"]),
+            Self::Python => ("lint-python", &[], &[]),
             Self::Shell => ("lint-shell", &SHELLCHECK, &["shellcheck"]),
         }
     }

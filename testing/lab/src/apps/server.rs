@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use http_body_util::Full;
+use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
@@ -31,6 +31,7 @@ use crate::definition::PortBehavior;
 use crate::pod::{Pod, PodName};
 use crate::run::Run;
 use crate::tls;
+use crate::traffic::grpc;
 
 /// A query that asks the server which of these tokens it has seen in a request.
 #[derive(Debug, Serialize, Deserialize)]
@@ -227,9 +228,14 @@ impl ServerApp {
 
     async fn serve_http<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(self: Arc<Self>, stream: S) -> Result<()> {
         let service = service_fn(|request| {
-            let response = self.respond(&request);
-            let delay = request.uri().path().strip_prefix("/sleep/").and_then(|delay| delay.parse().ok());
+            let response = grpc::answer(request.headers()).unwrap_or_else(|| self.respond(&request).map(Full::boxed));
+            let (head, body) = request.into_parts();
+            let delay = head.uri.path().strip_prefix("/sleep/").and_then(|delay| delay.parse().ok());
             async move {
+                // Without this, HTTP/2 would reset a stream whose request is not complete yet.
+                if head.version == hyper::Version::HTTP_2 {
+                    drop(body.collect().await);
+                }
                 if let Some(milliseconds) = delay {
                     tokio::time::sleep(Duration::from_millis(milliseconds)).await;
                 }

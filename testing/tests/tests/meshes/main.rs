@@ -10,6 +10,7 @@
 
 mod ambient;
 mod destination;
+mod grpc;
 mod score;
 #[expect(dead_code, reason = "the tests of `explain` use the rest")]
 #[path = "../../../../tracer-cli/tests/commands/explain/kubectl_simulator.rs"]

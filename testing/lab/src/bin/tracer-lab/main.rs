@@ -16,6 +16,7 @@ use tracer_lab::apps::client;
 use tracer_lab::apps::server::ServerArgs;
 use tracer_lab::apps::session::SessionArgs;
 use tracer_lab::cluster::{Cluster, ClusterOptions, NodeArgs, RuncArgs};
+use tracer_lab::traffic::grpc::GrpcArgs;
 use tracer_lab::traffic::keep_alive::KeepAliveArgs;
 use tracer_lab::ztunnel::ZtunnelArgs;
 use tracer_lab::{PodExecArgs, traffic};
@@ -65,6 +66,8 @@ enum Command {
     },
     /// Send requests on kept-alive connections between two local addresses, and print the time as JSON
     KeepAlive(KeepAliveArgs),
+    /// Make gRPC calls on one connection to an application of the lab, and print the time as JSON
+    Grpc(GrpcArgs),
     /// Send data on one loopback connection at full speed, and print the time as JSON
     Bulk {
         #[arg(long, default_value_t = 4_000_000_000)]
@@ -116,6 +119,7 @@ fn main() -> ExitCode {
         Command::PodClient => client::run_client().map(|()| true),
         Command::PodSession(args) => args.run().map(|()| true),
         Command::KeepAlive(args) => args.run().map(|()| true),
+        Command::Grpc(args) => args.run().map(|()| true),
         Command::PodZtunnel(args) => args.run().map(|()| true),
     };
     match done {

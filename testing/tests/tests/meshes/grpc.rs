@@ -1,0 +1,84 @@
+//! The errors of one gRPC channel that has worked before, through two real sidecars.
+
+use crate::mesh_run::{ALONE, Daemon};
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::PoisonError;
+use tracer_api::Record;
+use tracer_lab::{Mesh, MeshOptions, PodName};
+
+const ADDRESS: &str = "10.244.1.20:9500";
+const AUTHORITY: &str = "db.data.svc.cluster.local:9500";
+
+/// Returns the number of failed requests by their reason or symptom, and their gRPC status.
+fn count_failures(records: &[Record]) -> BTreeMap<(&str, Option<u8>), u64> {
+    let mut counts = BTreeMap::new();
+    for record in records.iter().filter(|record| record.is_failure()) {
+        let name = record.gap().or(record.symptom.as_ref().map(|symptom| &*symptom.code)).or(record.reason.as_deref());
+        let status = record.failure.as_ref().and_then(|failure| failure.grpc_status);
+        *counts.entry((name.unwrap_or("unknown"), status)).or_default() += record.flow_count();
+    }
+    counts
+}
+
+fn run(command: &mut Command) -> String {
+    let output = command.stderr(Stdio::inherit()).output().expect("the client starts");
+    assert!(output.status.success(), "the client ended with {}", output.status);
+    String::from_utf8(output.stdout).expect("text")
+}
+
+#[test]
+fn counts_each_error_among_a_hundred_streams() {
+    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mesh = Mesh::up("strict", &MeshOptions::default()).expect("a mesh");
+    let daemon = Daemon::start("grpc", &mesh.facts(), &[]);
+    let client = mesh.pod(&PodName::new("shop", "client")).expect("the client");
+    let mut calls = client.command(2000, tracer_tests::mesh_tracer().with_file_name("tracer-lab"));
+    run(calls.args(["grpc", "--to", ADDRESS, "--authority", AUTHORITY, "--calls", "3000"]));
+    assert_eq!(count_failures(&daemon.stop_and_read().1), [(("application-error", Some(13)), 30)].into());
+}
+
+#[test]
+#[ignore = "full: needs gRPC's Python library and an older Envoy"]
+fn counts_the_errors_and_resets_of_the_python_library_with_both_envoys() {
+    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let wheels = tests.join("../../.setup/grpc");
+    // The lab's own application must leave the port to Python.
+    let (strict, folder) =
+        (tests.join("../lab/meshes/strict"), Path::new(env!("CARGO_TARGET_TMPDIR")).join("python-mesh"));
+    fs::create_dir_all(&folder).expect("a folder");
+    for name in ["apps.yaml", "calls.jsonl", "cluster.yaml", "envoy.json"] {
+        let text = fs::read_to_string(strict.join(name)).expect("a file of the mesh");
+        fs::write(folder.join(name), text.replace("    9500: http\n", "")).expect("a copy");
+    }
+    for (envoy, code) in [(Some(wheels.join("envoy/_bin/envoy")), 0), (None, 2)] {
+        let options = MeshOptions { envoy, folder: Some(folder.clone()), ..MeshOptions::default() };
+        let mesh = Mesh::up("strict", &options).expect("a mesh");
+        let peer = |namespace, name| {
+            let mut python = mesh.pod(&PodName::new(namespace, name)).expect("a pod").command(0, "python3");
+            python.arg(tests.join("tests/meshes/grpc/peer.py")).env("PYTHONPATH", &wheels);
+            python
+        };
+        let daemon = Daemon::start("python", &mesh.facts(), &[]);
+        let mut server =
+            peer("data", "db-0").arg("serve").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("a server");
+        assert!(BufReader::new(server.stdout.take().expect("a pipe")).lines().next().is_some(), "no server");
+        let requests = [&["work"][..], &["refuse"; 20], &["work"], &["fail"; 5], &["linger"; 3], &["work"]].concat();
+        let failed = run(peer("shop", "client").args([ADDRESS, AUTHORITY]).args(requests));
+        assert_eq!(failed.lines().count(), 28, "{failed}");
+        let (_, records) = daemon.stop_and_read();
+        server.wait().expect("the server ends with its input");
+        let expected =
+            [(("application-error", Some(13)), 20), (("application-error", Some(14)), 5), (("answer-cut", None), 3)];
+        assert_eq!(count_failures(&records), expected.into(), "{failed}");
+        let reset = format!("RST_STREAM with error code {code} ");
+        assert!(
+            records.iter().flat_map(|record| &record.evidence).any(|line| line.says.starts_with(&reset)),
+            "{failed}"
+        );
+    }
+}
