@@ -11,7 +11,7 @@ use tracer_engine::record::Record;
 use tracer_engine::socket::{
     Answer, AnswerError, Close, ConnectError, Crossing, Dialogue, Direction, DropCount, DroppedSegment, FinSender,
     Handshake, HttpResponse, Millis, Payload, Protocol, Reset, ResponseBody, Segment, Socket, SocketChange,
-    SocketEvent, SocketOwner, Stall, Unreachable,
+    SocketEvent, SocketOwner, Stall, Unfinished, Unreachable, Wait, WaitStage,
 };
 use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_istio::mesh::facts::MtlsMode;
@@ -110,6 +110,8 @@ fn delayed(event: &SocketEvent, by: Duration) -> SocketEvent {
         | SocketChange::Found
         | SocketChange::Listening
         | SocketChange::Answered(_)
+        | SocketChange::StatusUnknown
+        | SocketChange::Waited(_)
         | SocketChange::Stalled(_)
         | SocketChange::Gone => {}
     }
@@ -265,6 +267,14 @@ fn change() -> impl Strategy<Value = SocketChange> {
         }),
         close().prop_map(SocketChange::Closed),
         answer().prop_map(SocketChange::Answered),
+        Just(SocketChange::StatusUnknown),
+        (0usize..4, 0u16..3, millis(), any::<Option<bool>>(), dialogue()).prop_map(
+            |(stage, requests, waited, is_read, dialogue)| {
+                let stage =
+                    [WaitStage::Waiting, WaitStage::StillWaiting, WaitStage::GivenUp, WaitStage::Answered][stage];
+                SocketChange::Waited(Wait { stage, requests, waited, is_read, dialogue })
+            }
+        ),
         (millis(), 0u32..2_000, 0u32..2, proptest::option::of(dialogue())).prop_map(
             |(lasted, unacknowledged, heard, dialogue)| {
                 SocketChange::Stalled(Stall { lasted, unacknowledged, retransmits: 4, heard, dialogue })
@@ -313,7 +323,7 @@ prop_compose! {
         Dialogue {
             protocol, client: None, speaker, turns, turn_bytes, first_sent, first_received, open_requests, has_answered,
             pause, waited, quiet, since_end, crossing, wire_port: 9400, ports_changed, repeats: turns,
-            unfinished: (turns % 3 == 2).then_some(tracer_engine::socket::Unfinished::Chunks),
+            unfinished: (turns % 3 == 2).then_some(Unfinished::Chunks),
         }
     }
 }

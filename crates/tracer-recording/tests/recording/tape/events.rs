@@ -6,7 +6,8 @@ use std::net::IpAddr;
 use tracer_engine::socket::{
     Answer, AnswerError, ClientHello, Close, ConnectError, ConntrackFull, Crossing, Dialogue, Direction, DropCount,
     DroppedSegment, FinSender, Handshake, HttpResponse, KernelEvent, MAX_PROTOCOLS, Millis, Payload, Protocol, Reset,
-    ResponseBody, Segment, Socket, SocketChange, SocketEvent, SocketOwner, Stall, Transparency, Unreachable,
+    ResponseBody, Segment, Socket, SocketChange, SocketEvent, SocketOwner, Stall, Transparency, Unfinished,
+    Unreachable, Wait, WaitStage,
 };
 use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, Name, NetNs};
 
@@ -63,7 +64,7 @@ pub(crate) fn one_of_each() -> Vec<SocketEvent> {
         wire_port: 10,
         ports_changed: true,
         repeats: 11,
-        unfinished: Some(tracer_engine::socket::Unfinished::Body(12)),
+        unfinished: Some(Unfinished::Body(12)),
     };
     let mut changes = vec![
         SocketChange::SynRetransmitted { since, count: 3, client_isn: Some(7) },
@@ -74,6 +75,14 @@ pub(crate) fn one_of_each() -> Vec<SocketEvent> {
         SocketChange::Closed(close(Some(Reset::Received), Some(FinSender::Peer))),
         SocketChange::Closed(Close { opened: None, ..close(None, None) }),
         SocketChange::Closed(Close { timed_out: true, dialogue: Some(dialogue), ..close(None, None) }),
+        SocketChange::StatusUnknown,
+        SocketChange::Waited(Wait {
+            stage: WaitStage::GivenUp,
+            requests: 2,
+            waited: Millis(3),
+            is_read: Some(false),
+            dialogue,
+        }),
         SocketChange::Stalled(Stall {
             lasted: Millis(1),
             unacknowledged: 2,
@@ -87,6 +96,7 @@ pub(crate) fn one_of_each() -> Vec<SocketEvent> {
     let answers = [
         AnswerError::Response { head, grpc_status: Some(14) },
         AnswerError::Trailers { grpc_status: 2 },
+        AnswerError::StreamCut(0),
         AnswerError::StreamReset(2),
         AnswerError::GoAway(11),
     ];
