@@ -46,6 +46,7 @@
 - name: stale-endpoints
   server: {args: [serve, -drain], readinessProbe: *readiness}
   steps: [cut-off-istiod client, start call -gap=500ms -limit=55s -timeout=35s 110x/, replace-server]
+  written_by: source-proxy|destination-proxy
   reproduced: " 503 [A-Z,]*UF"
   expect: stale-pod-ip/proxy-out-of-date
   also: [server-terminating]
@@ -66,6 +67,7 @@
 - name: certificate-expired
   server: {annotations: {proxy.istio.io/config: "proxyMetadata: {SECRET_TTL: 45s}"}}
   steps: [cut-off-istiod server, sleep 50, call 10x/]
+  written_by: source-proxy
   reproduced: certificate_has_expired
   expect: mesh-handshake-failed
 
@@ -74,6 +76,7 @@
 - name: keep-alive-race
   server: {args: [serve, -idle=50ms]}
   steps: [call -gap=45ms -jitter=5ms -limit=30s 400x/]
+  written_by: destination-proxy
   reproduced: " 503 UC "
   expect: keep-alive-race
 
@@ -83,6 +86,7 @@
     command: [/programs/nginx/ld.so, --library-path, /programs/nginx, /programs/nginx/nginx]
     args: [-e, stderr, -c, /programs/nginx.conf]
   steps: [call -gap=45ms -jitter=5ms -limit=30s 400x/]
+  written_by: destination-proxy
   reproduced: " 503 UC "
   expect: keep-alive-race
 
@@ -94,6 +98,7 @@
   # On a busy machine, the endpoint may be removed long before SIGTERM. Only slow requests are then still in flight.
   - start call -gap=1ms -limit=45s 1x/ 5x/?sleep=9s
   - replace-server
+  written_by: destination-proxy
   reproduced: " 503 (UC|UF|URX)"
   expect: server-terminating/app-exited-first
 
@@ -132,6 +137,7 @@
   - kind: DestinationRule
     spec: {trafficPolicy: {connectionPool: {tcp: {maxConnections: 2}, http: {http1MaxPendingRequests: 1}}}}
   steps: [call -workers=6 -stagger=400ms -gap=400ms 8x/ 8x/?sleep=1s]
+  written_by: source-proxy
   reproduced: " 503 UO "
   expect: circuit-breaker-open
 
@@ -141,6 +147,7 @@
   - kind: VirtualService
     spec: {http: [{timeout: 2s, match: [{port: 7481}], route: [{destination: {host: server, port: {number: 7481}}}]}]}
   steps: [call 5x/ 3x/?sleep=4s 5x/]
+  written_by: source-proxy
   reproduced: " 504 UT "
   expect: route-timeout
 
@@ -150,6 +157,7 @@
   - kind: VirtualService
     spec: {http: [{timeout: 3s, match: [{port: 7482}], route: [{destination: {host: server, port: {number: 7482}}}]}]}
   steps: [call -grpc 2x/stream?count=2 3x/stream?count=12]
+  written_by: source-proxy
   reproduced: " 200 U[TR] "
   expect: route-timeout
 
@@ -164,6 +172,7 @@
 # The application exits with status 137 during a request, and the kubelet restarts it.
 - name: crash
   steps: [call -gap=500ms 5x/ 1x/crash 20x/]
+  written_by: destination-proxy
   reproduced: " 503 UC "
   expect: server-crashed
   also: [no-healthy-upstream]
@@ -172,6 +181,7 @@
 - name: oom-kill
   server: {resources: {limits: {memory: 64Mi}}}
   steps: [call -gap=500ms 5x/ 1x/grow 20x/]
+  written_by: destination-proxy
   reproduced: OOMKilled
   expect: server-crashed/oom-killed
   also: [no-healthy-upstream]
@@ -180,6 +190,7 @@
 - name: endpoints-gone
   server: {readinessProbe: *readiness}
   steps: [call -gap=500ms 5x/ 1x/unready 30x/]
+  written_by: source-proxy
   reproduced: " 503 UH "
   expect: no-healthy-upstream
 
@@ -191,6 +202,7 @@
       trafficPolicy:
         outlierDetection: {consecutive5xxErrors: 3, interval: 1s, baseEjectionTime: 30s, maxEjectionPercent: 100}
   steps: [call 5x/ 3x/?status=500 15x/]
+  written_by: source-proxy
   reproduced: " 503 UH "
   expect: no-healthy-upstream/outliers-ejected
   also: [application-error]
@@ -199,6 +211,7 @@
 - name: bound-to-localhost
   server: {args: [serve, -bind=127.0.0.1]}
   steps: [call 10x/]
+  written_by: destination-proxy
   reproduced: " 503 [A-Z,]*UF"
   expect: app-not-listening
 
@@ -213,12 +226,14 @@
 - name: mtls-mismatch
   objects: [{kind: DestinationRule, spec: {trafficPolicy: {tls: {mode: DISABLE}}}}]
   steps: [call 10x/]
+  written_by: source-proxy
   reproduced: " 503 UC "
   expect: plaintext-to-strict
 
 # The application itself answers 500.
 - name: application-500
   steps: [call 3x/ 4x/?status=500 3x/]
+  written_by: application
   reproduced: "saw 4 times: 500"
   expect: application-error
 
@@ -243,6 +258,7 @@
   - kind: VirtualService
     spec: {http: [{retries: {attempts: 2, retryOn: 5xx}, match: [{port: 7481}], route: [{destination: {host: server, port: {number: 7481}}}]}]}
   steps: [call 3x/ 20x/flaky]
+  written_by: application
   reproduced: " 503 - via_upstream"
   hidden: true
   expect: application-error
@@ -251,12 +267,14 @@
 - name: grpc-unavailable
   server: {readinessProbe: *readiness}
   steps: [start rpc -gap=500ms 40x/Get, sleep 3, call 1x/unready]
+  written_by: source-proxy
   reproduced: " 200 UH "
   expect: no-healthy-upstream
 
 # After some successes on one gRPC channel, the application answers INTERNAL.
 - name: grpc-internal
   steps: ["rpc 5x/Get 8x/Get?code=13 3x/Get"]
+  written_by: application
   reproduced: 'saw 8 times: grpc-status "13"'
   expect: application-error
 
@@ -266,6 +284,7 @@
   - kind: VirtualService
     spec: {http: [{timeout: 3s, match: [{port: 7485}], route: [{destination: {host: server, port: {number: 7485}}}]}]}
   steps: ["rpc 2x/Watch?count=2 3x/Watch?count=12"]
+  written_by: source-proxy
   reproduced: " 200 U[TR] "
   expect: route-timeout
 
@@ -284,6 +303,7 @@
 # The application sends a 103 and an error in one segment.
 - name: error-after-hints
   steps: ["call 3x/hints 4x/hints?status=500 3x/hints"]
+  written_by: application
   reproduced: "saw 4 times: 500"
   expect: application-error
 
@@ -298,6 +318,7 @@
   server: &without-sidecar {labels: {sidecar.istio.io/inject: "false"}}
   objects: &originating [{kind: DestinationRule, spec: {trafficPolicy: {tls: {mode: SIMPLE, insecureSkipVerify: true}}}}]
   steps: [call 10x/]
+  written_by: source-proxy
   reproduced: WRONG_VERSION_NUMBER
   expect: to-be-named
 
@@ -312,6 +333,7 @@
 # The client asks for an upgrade to another protocol than WebSocket, which its sidecar refuses.
 - name: upgrade-refused
   steps: ["call 3x/ 5x/#upgrade=SPDY/3.1"]
+  written_by: source-proxy
   reproduced: " 403 - upgrade_failed"
   expect: to-be-named
 
@@ -321,6 +343,7 @@
   - kind: AuthorizationPolicy
     spec: {selector: {matchLabels: {app: server}}, action: DENY, rules: [{to: [{operation: {ports: ["7481"], paths: ["/admin*"]}}]}]}
   steps: [call 5x/ 5x/admin 5x/]
+  written_by: destination-proxy
   reproduced: " 403 - rbac_access_denied"
   expect: authorization-denied
 
@@ -332,12 +355,14 @@
       selector: {matchLabels: {app: server}}
       jwtRules: [{issuer: login.example, jwks: '{"keys": [{"kty": "oct", "alg": "HS256", "k": "YS1rZXktb25seS1mb3ItdGhlLWp3dC1zY2VuYXJpbyE"}]}'}]
   steps: ["call 5x/#token=1h 8x/#token=-1h"]
+  written_by: destination-proxy
   reproduced: "saw 8 times: 401 Jwt is expired"
   expect: to-be-named
 
 # A cookie grows beyond Envoy's limit of 60 KiB for a request's headers.
 - name: headers-too-large
   steps: ["call 5x/#cookie=1000 5x/#cookie=70000"]
+  written_by: source-proxy
   reproduced: " 431 DPE "
   expect: to-be-named
 
@@ -351,6 +376,7 @@
         fault: {abort: {httpStatus: 503, percentage: {value: 50}}}
         route: [{destination: {host: server, port: {number: 7481}}}]
   steps: [call 30x/]
+  written_by: source-proxy
   reproduced: " 503 FI "
   expect: to-be-named
 
@@ -360,6 +386,7 @@
   gateway: {named_for: &everywhere ["@HOST@", client, gateway, server], response: 503 UH, path: server}
   objects: &routed [{kind: VirtualService, spec: {http: [{route: &to-server [{destination: {host: server, port: {number: 7481}}}]}]}}]
   steps: [call -host=@HOST@ -gap=500ms 5x/ 1x/unready 30x/]
+  written_by: gateway
   reproduced: " 503 UH "
   expect: no-healthy-upstream
 
@@ -368,6 +395,7 @@
   gateway: {named_for: *everywhere, response: 504 UT, path: timeout}
   objects: &hurried [{kind: VirtualService, spec: {http: [{timeout: 2s, route: *to-server}]}}]
   steps: [call -host=@HOST@ 5x/ 4x/?sleep=4s 3x/]
+  written_by: gateway
   reproduced: " 504 UT "
   expect: route-timeout
 
@@ -384,6 +412,7 @@
   gateway: {named_for: [www.@HOST@, client, gateway], response: 404 NR}
   objects: *routed
   steps: [call -host=@HOST@ 3x/, call -host=www.@HOST@ 10x/]
+  written_by: gateway
   reproduced: " 404 NR "
   expect: gateway-unknown-host
 
@@ -392,6 +421,7 @@
   gateway: {named_for: *everywhere, response: 404 NR, path: VirtualService}
   objects: [{kind: VirtualService, spec: {gateways: [shopp], http: [{route: *to-server}]}}]
   steps: [call -host=@HOST@ -fresh 5x/, paste-fix @HOST@, call -host=@HOST@ -fresh 5x/]
+  written_by: gateway
   reproduced: " 404 NR "
   expect: gateway-unknown-host/route-not-bound
 
@@ -405,6 +435,7 @@
   - call -host=@HOST@ -fresh 5x/
   - paste-fix @HOST@
   - call -host=@HOST@ -fresh 5x/
+  written_by: gateway
   reproduced: " 503 NC "
   expect: no-healthy-upstream/backend-missing
 
@@ -433,6 +464,7 @@
   - kind: AuthorizationPolicy
     spec: {selector: {matchLabels: {app: gateway}}, action: DENY, rules: [{to: [{operation: {ports: ["8080"], paths: [/admin]}}]}]}
   steps: [call -host=@HOST@ 3x/ 5x/admin 3x/]
+  written_by: gateway
   reproduced: " 403 - rbac_access_denied"
   expect: authorization-denied
 
@@ -468,6 +500,7 @@
   gateway: {named_for: *everywhere, response: 426 DPE}
   objects: *routed
   steps: [call -host=@HOST@ 3x/, call -host=@HOST@ -http10 10x/, call -host=@HOST@ 3x/]
+  written_by: gateway
   reproduced: "times: 426"
   expect: not-http-on-http-port/http-1-0
 

@@ -1,61 +1,118 @@
-//! Compares the problems that `why` lists with the truth of a scenario.
+//! Compares the answers of `why` with the truth of a scenario: the reason, the count, the status, its writer and the
+//! state.
+
+use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use crate::client_log::ClientLog;
 use crate::scenario::Scenario;
 
-/// Fails unless the answers for the client and the server name the expected reason, and nothing false. Returns a
-/// summary of both answers.
-pub(crate) fn grade_answers(scenario: &Scenario, failed: u64, answers: &[Vec<Value>; 2]) -> Result<String> {
-    let [client, server] = answers.each_ref().map(|problems| describe_all(problems));
-    let summary = format!("{failed} requests failed; client: {client}; server: {server}");
-    let problems = || answers.iter().flatten().filter(|problem| !is_only_route_unknown(problem));
-    let Some(expected) = &scenario.expect else {
-        ensure!(problems().next().is_none(), "false alarm: {summary}");
-        return Ok(summary);
-    };
-    ensure!(problems().next().is_some(), "silent: {summary}");
-    ensure!(problems().all(|problem| can_be_true(problem, expected, &scenario.also)), "wrong: {summary}");
-    let is_named = problems().filter_map(name_of).any(|name| is_within(&name, expected));
-    ensure!(is_named, "{expected} is not named: {summary}");
+/// Fails unless the answers name the expected reason, and state nothing false. `ask` returns the answer for a subject.
+/// Returns a summary.
+pub fn grade(scenario: &Scenario, log: &ClientLog, ask: impl Fn(&str) -> Result<Value>) -> Result<String> {
+    let witnesses = scenario.witnesses();
+    let others = ["client", "server"].into_iter().filter(|subject| !witnesses.contains(subject));
+    let (mut summary, mut faults) = (format!("{} requests failed", log.failed), Vec::new());
+    for subject in witnesses.iter().copied().chain(others) {
+        let answer = ask(subject)?;
+        let problems = answer["troubles"].as_array().context("the answer of `why` has no troubles")?;
+        summary = format!("{summary}; {subject}: {}", describe_all(problems));
+        let graded = match &scenario.expect {
+            None => check_silence(scenario, &answer, problems),
+            Some(expected) if witnesses.contains(&subject) => check_truth(scenario, expected, log, &answer, problems)
+                .and_then(|()| check_completeness(scenario, expected, log, problems)),
+            Some(expected) => check_truth(scenario, expected, log, &answer, problems),
+        };
+        faults.extend(graded.err().map(|fault| format!("why {subject}: {fault}")));
+    }
+    ensure!(faults.is_empty(), "{} ({summary})", faults.join("; "));
     Ok(summary)
 }
 
-/// Fails unless the answer for one subject of a gateway's scenario has the expected reason, response and path, and shows
-/// the problem as over only if a fix was pasted.
-pub(crate) fn grade_subject(scenario: &Scenario, answer: &Value) -> Result<()> {
-    let problems = answer["troubles"].as_array().context("the answer has no troubles")?;
-    let summary = describe_all(problems);
-    let (Some(expected), Some(gateway)) = (&scenario.expect, &scenario.gateway) else {
-        ensure!(
-            answer["flows"] != 0 && problems.iter().all(is_only_route_unknown),
-            "false alarm or no flow: {summary}"
-        );
-        return Ok(());
-    };
-    let is_expected = |problem: &&Value| {
-        name_of(problem).is_some_and(|name| is_within(&name, expected)) && problem["gateway"].is_object()
-    };
-    let problem = problems.iter().find(is_expected).with_context(|| format!("{expected} is not named: {summary}"))?;
-    for (key, value, wanted) in
-        [("responses", &problem["responses"], &gateway.response), ("path", &problem["gateway"]["path"], &gateway.path)]
-    {
-        ensure!(wanted.iter().all(|wanted| value.to_string().contains(wanted)), "{key} {value} lacks {wanted:?}");
-    }
-    let is_over = !problem["works_since"].is_null();
-    ensure!(is_over == scenario.has_fix(), "the state is {}, works since {}", problem["state"], problem["works_since"]);
+fn check_silence(scenario: &Scenario, answer: &Value, problems: &[Value]) -> Result<()> {
+    ensure!(problems.is_empty(), "false alarm");
+    ensure!(answer["application_flows"] != 0, "no flow");
+    // A gateway that ends TLS is always a gap.
+    let is_clear = answer["conclusion"] == "clear" || scenario.gateway.is_some();
+    ensure!(is_clear, "not `no problems`: {}", answer["gaps"]);
     Ok(())
 }
 
-/// Returns whether a problem stands for flows whose route is unknown, without a sign that they failed. The server's node
-/// cannot tell which route led to a further connection of the client's proxy.
-fn is_only_route_unknown(problem: &Value) -> bool {
-    let mut candidates = problem["candidates"].as_array().into_iter().flatten();
-    problem["class"] == "undetermined"
-        && problem["scope"] == "flow"
-        && name_of(problem).is_none()
-        && candidates.all(|candidate| candidate["class"] != "rejected")
+/// Fails if the answer states something false. It may be incomplete.
+fn check_truth(scenario: &Scenario, expected: &str, log: &ClientLog, answer: &Value, problems: &[Value]) -> Result<()> {
+    for problem in problems {
+        let name = describe(problem);
+        ensure!(can_be_true(problem, expected, &scenario.also), "{name} is wrong");
+        ensure!(!problem["to"].to_string().ends_with(":15006\""), "nobody called {}", problem["to"]);
+        let (state, works_since) = (&problem["state"], &problem["works_since"]);
+        ensure!(log.last_worked != Some(false) || works_since.is_null(), "{name} works again, but no request did");
+        ensure!(state != "fixed" || scenario.has_fix(), "{name} is fixed, but nothing has changed");
+        let explanation = problem["explanation"].as_str().unwrap_or_default();
+        ensure!(!is_hidden(problem) || !explanation.contains("The client got"), "{name}: {explanation}");
+        let has_changed = !problem["changed_facts"].is_null();
+        ensure!(!has_changed || scenario.changes_facts(), "{name}: the facts have not changed");
+    }
+    let count = count_failed(problems);
+    ensure!(count <= log.failed, "{count} requests failed, but the client counted {}", log.failed);
+    ensure!(answer["failed_requests"].as_u64() <= Some(log.failed), "failed_requests is {}", answer["failed_requests"]);
+    let statuses = statuses_of(problems);
+    ensure!(statuses.is_subset(&log.statuses), "the statuses are {statuses:?}, but the client got {:?}", log.statuses);
+    Ok(())
+}
+
+/// Fails unless the answer has the expected reason, and all that the client saw.
+fn check_completeness(scenario: &Scenario, expected: &str, log: &ClientLog, problems: &[Value]) -> Result<()> {
+    ensure!(!problems.is_empty(), "silent");
+    let is_expected = |problem: &&Value| name_of(problem).is_some_and(|name| is_within(&name, expected));
+    let named: Vec<_> = problems.iter().filter(is_expected).collect();
+    let problem = named.first().with_context(|| format!("{expected} is not named"))?;
+    ensure!(named.len() == 1, "{expected} is listed {} times", named.len());
+    ensure!(is_hidden(problem) == scenario.hidden, "hidden_by_retries is {}", problem["hidden_by_retries"]);
+    let count = count_failed(problems);
+    ensure!(count == log.failed, "{count} requests failed, but the client counted {}", log.failed);
+    let statuses = statuses_of(problems);
+    let is_readable = problem["gateway"]["unreadable"] != true && !scenario.uses_gateway_tls();
+    ensure!(!is_readable || statuses == log.statuses, "the statuses are {statuses:?}, not {:?}", log.statuses);
+    let writer = problem["written_by"].as_str().unwrap_or("nobody");
+    let writers = scenario.written_by.as_deref().unwrap_or("nobody");
+    ensure!(writers.split('|').any(|own| own == writer), "{writer} wrote the answer, but it was {writers}");
+    let (state, is_over) = (&problem["state"], !problem["works_since"].is_null());
+    ensure!(log.last_worked != Some(false) || state == "failing", "the state is {state}, but the last request failed");
+    ensure!(is_over || !scenario.has_fix(), "the state is {state}, although the fix has worked");
+    if let Some(gateway) = &scenario.gateway {
+        ensure!(problem["gateway"].is_object(), "the gateway is missing");
+        let path = &problem["gateway"]["path"];
+        for (key, value, wanted) in
+            [("responses", &problem["responses"], &gateway.response), ("path", path, &gateway.path)]
+        {
+            ensure!(wanted.iter().all(|wanted| value.to_string().contains(wanted)), "{key} {value} lacks {wanted:?}");
+        }
+    }
+    Ok(())
+}
+
+fn is_hidden(problem: &Value) -> bool {
+    problem["hidden_by_retries"] == true
+}
+
+/// Returns the number of requests and flows that failed for the client.
+fn count_failed(problems: &[Value]) -> u64 {
+    problems.iter().filter(|problem| !is_hidden(problem)).filter_map(|problem| problem["count"].as_u64()).sum()
+}
+
+/// Returns the error statuses in responses such as `503 UC` or `200 UH gRPC 14`.
+fn statuses_of(problems: &[Value]) -> BTreeSet<String> {
+    let seen = problems.iter().filter(|problem| !is_hidden(problem));
+    let responses = seen.filter_map(|problem| problem["responses"].as_array()).flatten().filter_map(Value::as_str);
+    let mut statuses = BTreeSet::new();
+    for response in responses {
+        let http = response.split(' ').next().filter(|word| word.parse::<u16>().is_ok_and(|status| status >= 300));
+        statuses
+            .extend(http.into_iter().chain(response.find("gRPC").map(|start| &response[start..])).map(str::to_owned));
+    }
+    statuses
 }
 
 /// Returns `SYMPTOM`, `REASON` or `REASON/CAUSE`.
@@ -71,14 +128,13 @@ fn is_within(name: &str, general: &str) -> bool {
     name == general || name.split('/').next() == Some(general)
 }
 
-/// Returns whether a problem agrees with the truth. It may be less precise, because one node sees only a part of a call.
+/// Returns whether a problem agrees with the truth. It may lack the cause, or have the truth among its candidates.
 fn can_be_true(problem: &Value, expected: &str, also: &[String]) -> bool {
     let truths = || also.iter().map(String::as_str).chain([expected]);
     let agrees = |name: &str| truths().any(|truth| is_within(name, truth) || is_within(truth, name));
-    let candidates = candidates_of(problem);
     match name_of(problem) {
         Some(name) => agrees(&name),
-        None => candidates.is_empty() || candidates.iter().any(|name| agrees(name)),
+        None => candidates_of(problem).iter().any(|name| agrees(name)),
     }
 }
 
@@ -86,11 +142,12 @@ fn candidates_of(problem: &Value) -> Vec<String> {
     problem["candidates"].as_array().into_iter().flatten().filter_map(name_of).collect()
 }
 
+fn describe(problem: &Value) -> String {
+    let name = name_of(problem).unwrap_or_else(|| format!("({})", candidates_of(problem).join(" | ")));
+    format!("{} {}{name}", problem["count"], if is_hidden(problem) { "hidden " } else { "" })
+}
+
 fn describe_all(problems: &[Value]) -> String {
-    let describe = |problem: &Value| {
-        let name = name_of(problem).unwrap_or_else(|| format!("({})", candidates_of(problem).join(" | ")));
-        format!("{} {name}", problem["count"])
-    };
     if problems.is_empty() {
         "nothing".to_owned()
     } else {
@@ -104,41 +161,55 @@ mod tests {
 
     use super::*;
 
-    fn passes(expect: Option<&str>, problems: &[&Value]) -> bool {
-        let scenario: Scenario = serde_json::from_value(json!({ "expect": expect })).unwrap();
-        grade_answers(&scenario, 1, &[problems.iter().copied().cloned().collect(), Vec::new()]).is_ok()
+    const LOG: &str = "saw 3 times: 503 no healthy upstream\nok=1 failed=3 last_worked=false";
+
+    fn right() -> Value {
+        json!({
+            "reason": "no-healthy-upstream", "cause": "outliers-ejected", "count": 3, "responses": ["503 UH"],
+            "written_by": "source-proxy", "state": "failing", "to": "svc/shop/web:80",
+        })
+    }
+
+    fn passes(expect: Option<&str>, problems: &[Value]) -> bool {
+        let scenario: Scenario =
+            serde_json::from_value(json!({ "expect": expect, "written_by": "source-proxy" })).unwrap();
+        let answer = json!({ "troubles": problems, "conclusion": "clear" });
+        grade(&scenario, &ClientLog::parse(LOG).unwrap(), |_| Ok(answer.clone())).is_ok()
     }
 
     #[test]
-    fn needs_the_cause_and_accepts_vaguer_problems_beside_it() {
-        let expect = Some("packets-lost/peer-silent");
-        let right = json!({ "reason": "packets-lost", "cause": "peer-silent" });
-        let vague = json!({ "reason": "packets-lost" });
-        let open = json!({ "candidates": [{ "reason": "refused" }, { "reason": "packets-lost" }] });
-        assert!(passes(expect, &[&right, &vague, &open]));
-        assert!(!passes(expect, &[&vague, &open]));
-        assert!(!passes(expect, &[]));
-    }
-
-    #[test]
-    fn one_false_problem_fails_the_scenario() {
-        let right = json!({ "reason": "packets-lost", "cause": "peer-silent" });
-        for wrong in [
-            json!({ "reason": "refused" }),
-            json!({ "reason": "packets-lost", "cause": "large-packets-only" }),
-            json!({ "candidates": [{ "reason": "refused" }] }),
-            json!({ "reason": "service-vip", "symptom": "application-error" }),
+    fn one_false_statement_fails_the_scenario() {
+        let expect = Some("no-healthy-upstream/outliers-ejected");
+        assert!(passes(expect, &[right()]) && !passes(expect, &[]));
+        for (key, value) in [
+            ("reason", json!("refused")),
+            ("cause", Value::Null),
+            ("symptom", json!("application-error")),
+            ("count", json!(2)),
+            ("count", json!(9)),
+            ("responses", json!([])),
+            ("responses", json!(["503 UH", "504 UT"])),
+            ("responses", json!(["503 UH gRPC 14"])),
+            ("written_by", json!("application")),
+            ("state", json!("stopped")),
+            ("works_since", json!("2026-11-23T10:00:00Z")),
+            ("hidden_by_retries", json!(true)),
+            ("changed_facts", json!("the facts have changed")),
+            ("to", json!("shop/web:15006")),
         ] {
-            assert!(!passes(Some("packets-lost/peer-silent"), &[&right, &wrong]), "{wrong}");
-            assert!(!passes(None, &[&wrong]), "{wrong}");
+            let mut wrong = right();
+            wrong[key] = value;
+            assert!(!passes(expect, &[wrong]), "{key}");
         }
-        assert!(passes(None, &[]));
     }
 
     #[test]
-    fn an_unknown_route_is_no_alarm_unless_it_may_be_rejected() {
-        let with = |class| json!({ "class": "undetermined", "scope": "flow", "candidates": [{ "class": "mesh-routed" }, { "class": class }] });
-        assert!(passes(None, &[&with("mesh-routed")]));
-        assert!(!passes(None, &[&with("rejected")]));
+    fn any_further_entry_fails_the_scenario() {
+        assert!(passes(None, &[]));
+        let healthy = json!([{ "class": "mesh-routed", "reason": "service-vip" }]);
+        for other in [json!({ "class": "undetermined", "candidates": healthy }), json!({ "class": "undetermined" })] {
+            assert!(!passes(None, std::slice::from_ref(&other)));
+            assert!(!passes(Some("no-healthy-upstream"), &[right(), other]));
+        }
     }
 }

@@ -1,22 +1,21 @@
 //! Provokes failed requests on a cluster with a real Istio, and checks what `mesh-tracer why` reports. `README.md`
 //! describes the scenarios. `cargo xtask cluster test-failures` starts the cluster, and then this program.
 
-mod grade;
-mod scenario;
 mod trial;
 
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Result, anyhow};
 use clap::Parser;
+use tracer_failure_tests::client_log::CLIENT_OUTPUT;
 use tracer_failure_tests::cluster::{self, TestCluster, run_in_lanes};
-use tracer_failure_tests::tapes;
+use tracer_failure_tests::{grade, scenario, tapes};
 use tracer_harness::shell;
 use tracer_harness::tally::Tally;
 use tracer_harness::workspace::Workspace;
 
-use crate::trial::{CLIENT_OUTPUT, Trial};
+use crate::trial::Trial;
 
 /// Provoke failed requests, and check what `why` reports
 #[derive(Parser)]
@@ -59,7 +58,7 @@ fn main() -> ExitCode {
 }
 
 fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
-    let mut scenarios = scenario::read_scenarios(workspace, &options.scenarios)?;
+    let mut scenarios = scenario::read_scenarios(&options.scenarios)?;
     let kubeconfig = options.kubeconfig.as_ref().ok_or_else(|| anyhow!("no cluster; add --kubeconfig FILE"))?;
     let out = options.out.clone().unwrap_or(workspace.target_folder()?.join("failures"));
     let cluster = TestCluster::prepare(workspace, kubeconfig, &out, options.same_node)?;
@@ -76,13 +75,9 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
     let (mut tally, parts) = run_in_lanes(&scenarios, options.lanes, |scenario, tally, parts| {
         tally.run_item(&scenario.name, || {
             let trial = Trial::new(&cluster, scenario, options.healthy)?;
-            let (part, failed) = trial.run()?;
+            let (part, log) = trial.run()?;
             parts.push(part);
-            let answers = trial.ask_why()?;
-            for subject in scenario.gateway.iter().flat_map(|gateway| &gateway.named_for) {
-                grade::grade_subject(scenario, &trial.ask_about(subject)?).with_context(|| format!("why {subject}"))?;
-            }
-            grade::grade_answers(scenario, failed, &answers)
+            grade::grade(scenario, &log, |subject| trial.ask_about(subject))
         });
     });
     tally.run_item("the daemons kept running", || cluster.check_daemons().map(|()| String::new()));

@@ -11,32 +11,34 @@ use tracer_harness::workspace::Workspace;
 /// One way in which requests fail. `README.md` describes the fields.
 #[derive(Deserialize, Default)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Scenario {
-    pub(crate) name: String,
+pub struct Scenario {
+    pub name: String,
     client: Map<String, Value>,
     server: Map<String, Value>,
-    pub(crate) gateway: Option<GatewayCase>,
+    pub gateway: Option<GatewayCase>,
     objects: Vec<ScenarioObject>,
-    pub(crate) steps: Vec<String>,
-    pub(crate) reproduced: Option<String>,
+    pub steps: Vec<String>,
+    pub reproduced: Option<String>,
     /// Whether the failure is hidden from the client, so that all its requests must succeed.
-    pub(crate) hidden: bool,
-    pub(crate) expect: Option<String>,
-    pub(crate) also: Vec<String>,
+    pub hidden: bool,
+    pub expect: Option<String>,
+    pub also: Vec<String>,
+    /// The component that wrote the expected failure's answer, or several with `|` between them.
+    pub written_by: Option<String>,
 }
 
 /// The part of a scenario that concerns its ingress gateway.
 #[derive(Deserialize, Default)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct GatewayCase {
+pub struct GatewayCase {
     /// Further servers of the Gateway.
     servers: Vec<Value>,
     /// The subjects for which `why` must name the expected reason.
-    pub(crate) named_for: Vec<String>,
+    pub named_for: Vec<String>,
     /// The status and the response flag that `why` must show for them, such as `404 NR`.
-    pub(crate) response: Option<String>,
+    pub response: Option<String>,
     /// A text that the path to the end of the call must have, such as the field that ends it.
-    pub(crate) path: Option<String>,
+    pub path: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -48,13 +50,13 @@ struct ScenarioObject {
     spec: Value,
 }
 
-pub(crate) fn source_folder(workspace: &Workspace) -> PathBuf {
+pub fn source_folder(workspace: &Workspace) -> PathBuf {
     workspace.root().join("testing/failures")
 }
 
 /// Returns the scenarios with these names, or all if there is no name.
-pub(crate) fn read_scenarios(workspace: &Workspace, names: &[String]) -> Result<Vec<Scenario>> {
-    let file = source_folder(workspace).join("scenarios.yaml");
+pub fn read_scenarios(names: &[String]) -> Result<Vec<Scenario>> {
+    let file = source_folder(&Workspace::current()).join("scenarios.yaml");
     let text = fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
     let mut scenarios: Vec<Scenario> = serde_saphyr::from_str(&text).context("cannot parse scenarios.yaml")?;
     let known: Vec<_> = scenarios.iter().map(|scenario| &*scenario.name).collect();
@@ -66,21 +68,42 @@ pub(crate) fn read_scenarios(workspace: &Workspace, names: &[String]) -> Result<
 }
 
 impl Scenario {
-    pub(crate) fn has_memory_limit(&self) -> bool {
+    pub fn has_memory_limit(&self) -> bool {
         self.server.contains_key("resources")
     }
 
-    pub(crate) fn has_fix(&self) -> bool {
+    pub fn has_fix(&self) -> bool {
         self.steps.iter().any(|step| step.starts_with("paste-fix"))
     }
 
+    /// Returns whether the steps change an object, or the readiness of a pod.
+    pub fn changes_facts(&self) -> bool {
+        const CHANGES: [&str; 6] = ["kubectl", "paste-fix", "-server", "/unready", "/crash", "/grow"];
+        self.steps.iter().any(|step| CHANGES.iter().any(|change| step.contains(change)))
+    }
+
+    pub fn uses_gateway_tls(&self) -> bool {
+        self.gateway.is_some() && self.steps.iter().any(|step| step.contains(" -tls"))
+    }
+
+    /// Returns the subjects for which `why` must show all that the client saw.
+    pub fn witnesses(&self) -> Vec<&str> {
+        self.gateway.as_ref().map_or(vec!["client"], |gateway| gateway.named_for.iter().map(String::as_str).collect())
+    }
+
+    /// Returns the name of a subject for `why`. A subject without a dot is a workload in `namespace`.
+    pub fn full_name(&self, subject: &str, namespace: &str) -> String {
+        let name = subject.replace("@HOST@", &self.host());
+        if name.contains('.') { name } else { format!("{namespace}/{name}") }
+    }
+
     /// Returns the host that the scenario's gateway serves.
-    pub(crate) fn host(&self) -> String {
+    pub fn host(&self) -> String {
         format!("{}.example", self.name)
     }
 
     /// Returns the list of all objects except the Deployments and the gateway.
-    pub(crate) fn shared_objects(&self) -> Result<Value> {
+    pub fn shared_objects(&self) -> Result<Value> {
         let mut list: Value = serde_saphyr::from_str(include_str!("../namespace.yaml"))?;
         let items = list["items"].as_array_mut().context("namespace.yaml has no items")?;
         for ScenarioObject { kind, name, spec } in &self.objects {
@@ -105,7 +128,7 @@ impl Scenario {
     }
 
     /// Returns the Deployment of the `client` or the `server`.
-    pub(crate) fn deployment(&self, side: &str, node: &str) -> Result<Value> {
+    pub fn deployment(&self, side: &str, node: &str) -> Result<Value> {
         let template = include_str!("../deployment.yaml").replace("@SIDE@", side).replace("@NODE@", node);
         let mut deployment: Value = serde_saphyr::from_str(&template)?;
         let pod = &mut deployment["spec"]["template"];
@@ -133,7 +156,7 @@ fn add_fields(object: &mut Value, fields: &Value) {
 
 impl GatewayCase {
     /// Returns the list of the gateway's objects.
-    pub(crate) fn objects(&self, node: &str) -> Result<Value> {
+    pub fn objects(&self, node: &str) -> Result<Value> {
         let mut list: Value = serde_saphyr::from_str(&include_str!("../gateway.yaml").replace("@NODE@", node))?;
         let servers = list["items"][0]["spec"]["servers"].as_array_mut().context("gateway.yaml has no servers")?;
         servers.extend(self.servers.iter().cloned());
@@ -147,7 +170,7 @@ mod tests {
 
     #[test]
     fn every_scenario_has_objects_and_steps() {
-        for scenario in read_scenarios(&Workspace::current(), &[]).unwrap() {
+        for scenario in read_scenarios(&[]).unwrap() {
             scenario.shared_objects().unwrap();
             scenario.deployment("server", "node1").unwrap();
             assert!(!scenario.steps.is_empty(), "{}", scenario.name);
@@ -157,6 +180,6 @@ mod tests {
 
     #[test]
     fn an_unknown_name_is_an_error() {
-        assert!(read_scenarios(&Workspace::current(), &["nothing".to_owned()]).is_err());
+        assert!(read_scenarios(&["nothing".to_owned()]).is_err());
     }
 }

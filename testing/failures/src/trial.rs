@@ -8,16 +8,14 @@ use anyhow::{Context, Result, bail, ensure};
 use jiff::Timestamp;
 use regex::Regex;
 use serde_json::Value;
+use tracer_failure_tests::client_log::{CLIENT_OUTPUT, ClientLog};
 use tracer_failure_tests::cluster::{TestCluster, create_empty_folder, wait_seconds};
+use tracer_failure_tests::scenario::{GatewayCase, Scenario};
 use tracer_failure_tests::tapes::TapePart;
 use tracer_harness::processes::{ChildProcess, pause};
 use tracer_harness::shell;
 use tracer_system::clock;
 
-use crate::scenario::{GatewayCase, Scenario};
-
-/// The output of all clients, in the folder of a scenario.
-pub(crate) const CLIENT_OUTPUT: &str = "client.txt";
 /// The seconds between the last request and the question. The slowest verdict takes 12 s.
 const VERDICT_SECONDS: u32 = 13;
 /// The seconds in which istiod pushes a change to the proxies.
@@ -44,8 +42,8 @@ impl<'a> Trial<'a> {
     }
 
     /// Starts the pods and follows the steps. Fails if the scenario's failure did not happen. Returns the scenario's part
-    /// of the tapes, and the number of failed requests.
-    pub(crate) fn run(&self) -> Result<(TapePart, u64)> {
+    /// of the tapes, and what the clients saw.
+    pub(crate) fn run(&self) -> Result<(TapePart, ClientLog)> {
         let start = clock::ktime().0;
         self.apply("objects", &self.scenario.shared_objects()?)?;
         let mut logs = Vec::new();
@@ -77,22 +75,10 @@ impl<'a> Trial<'a> {
         ))
     }
 
-    /// Returns the problems that `why` finds for the client and for the server.
-    pub(crate) fn ask_why(&self) -> Result<[Vec<Value>; 2]> {
-        let ask = |side: &str| {
-            let answer = self.ask_about(side)?;
-            // A call that fails from the start may never reach the server.
-            let may_be_unused = side == "server" && self.scenario.expect.is_some();
-            ensure!(answer["flows"] != 0 || may_be_unused, "`why` knows no flow of the {side}");
-            answer["troubles"].as_array().cloned().context("the answer of `why` has no troubles")
-        };
-        Ok([ask("client")?, ask("server")?])
-    }
-
-    /// Returns the answer of `why`, and saves it. A subject without a dot is a workload of the scenario.
+    /// Returns the answer of `why`, and saves it.
     pub(crate) fn ask_about(&self, subject: &str) -> Result<Value> {
         let name = self.fill_in(subject);
-        let full_name = if name.contains('.') { name.clone() } else { format!("{}/{name}", self.namespace) };
+        let full_name = self.scenario.full_name(subject, &self.namespace);
         let why = |format: &str| {
             let mut why = self.cluster.mesh_tracer();
             why.args(["why", "--all-nodes", &full_name, "--details", "--output", format]);
@@ -167,11 +153,9 @@ impl<'a> Trial<'a> {
         Ok(())
     }
 
-    /// Returns the number of requests that failed, as the clients counted them.
-    fn check_reproduced(&self) -> Result<u64> {
+    fn check_reproduced(&self) -> Result<ClientLog> {
         let output = self.read(CLIENT_OUTPUT);
-        let counts = output.split_whitespace().filter_map(|word| word.strip_prefix("failed=")?.parse::<u64>().ok());
-        let failed = counts.reduce(|sum, count| sum + count).context("no client printed a summary")?;
+        let log @ ClientLog { failed, .. } = ClientLog::parse(&output)?;
         if self.scenario.reproduced.is_none() || self.scenario.hidden {
             ensure!(failed == 0, "not reproduced: {failed} requests failed, but all must succeed");
         } else {
@@ -186,7 +170,7 @@ impl<'a> Trial<'a> {
             let summary = output.lines().next_back().unwrap_or_default();
             ensure!(summary.contains(" failed=0 "), "not repaired: the last client printed `{summary}`");
         }
-        Ok(failed)
+        Ok(log)
     }
 
     fn apply(&self, name: &str, object: &Value) -> Result<()> {
