@@ -529,6 +529,7 @@ impl PublicCode for EvidenceKind {
             Self::Unconfirmed => "unconfirmed",
             Self::Assumed => "assumed",
             Self::ServiceTranslated => "service-translated",
+            Self::NoSuccess => "no-success",
             Self::Masqueraded => "masqueraded",
             Self::NetworkPolicy => "network-policy",
         }

@@ -410,11 +410,19 @@ impl Record {
         self.scope == "failure"
     }
 
-    /// Returns whether the flow or the request failed, or may have failed.
+    /// Returns whether the flow or the request failed, or may have failed. A flow whose candidates all work has not.
     pub fn has_problem(&self) -> bool {
         // A pool or a check of the port opens connections and never uses them.
-        let is_unused = self.reason.as_deref() == Some(Reason::NoPayload.code());
-        (matches!(&*self.class, "rejected" | "undetermined") && !is_unused && self.gap().is_none())
+        let is_trouble = |class: &str, reason: Option<&str>| {
+            matches!(class, "rejected" | "undetermined") && reason != Some(Reason::NoPayload.code())
+        };
+        // A single candidate means that the owner of an address is unknown, so further outcomes are possible.
+        let is_only_route_open = self.reason.is_none()
+            && self.failure.is_none()
+            && self.outcome != "still-connecting"
+            && self.candidates.len() > 1
+            && !self.candidates.iter().any(|candidate| is_trouble(&candidate.class, Some(&candidate.reason)));
+        (is_trouble(&self.class, self.reason.as_deref()) && !is_only_route_open && self.gap().is_none())
             || self.symptom.is_some()
     }
 

@@ -27,7 +27,7 @@ pub struct WhyAnswer {
     pub flows: u64,
     /// The number of those flows that are not health checks, metric scrapes or the control plane's.
     pub application_flows: u64,
-    /// The sum of the counts of those `troubles` whose scope is `failure`.
+    /// The sum of the counts of those `troubles` whose scope is `failure`, without those that retries have hidden.
     pub failed_requests: u64,
     /// The number of flows that have a problem but are left out of the field `troubles`. These flows belong to health
     /// checks, metric scrapes or the control plane. Zero with `--all`, which includes such flows.
@@ -61,7 +61,7 @@ pub struct ObserveConclusion {
     pub version: Code,
     /// What can hide a record that passes the filters.
     pub gaps: Vec<Gap>,
-    /// `problems` if a record that passes the filters is rejected, is undetermined or has a symptom. Otherwise `clear`,
+    /// `problems` if a record that passes the filters is rejected, may be rejected or has a symptom. Otherwise `clear`,
     /// or `incomplete` if there is a gap.
     pub conclusion: Code,
 }
@@ -80,6 +80,16 @@ pub struct Problem {
     pub idle: bool,
     /// Whether new connections work, while requests on older connections still fail.
     pub only_open_connections: bool,
+    /// Whether `works_since` rests on connections that got through. Without HTTP, no record shows that a request
+    /// succeeded.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub only_connections_checked: bool,
+    /// Whether the client saw none of these failures, because its proxy repeated the requests. `count` is then a number
+    /// of tries. Null if only the server's node has reported them, and the client's node may be missing.
+    pub hidden_by_retries: Option<bool>,
+    /// The number of failed tries that the client's proxy repeated. They are part of `count` only if `hidden_by_retries`
+    /// is true.
+    pub retried: u64,
     pub class: Code,
     pub reason: Option<Code>,
     pub cause: Option<Code>,
@@ -96,8 +106,8 @@ pub struct Problem {
     /// `failure` if the problem has requests that failed after the start of their flow. All its counts are then
     /// requests. Otherwise `flow`.
     pub scope: Code,
-    /// The HTTP status, as in the field `failure` of the record that `id` names. The next three fields are from the
-    /// same place.
+    /// The HTTP status, as in the field `failure` of the newest record. The client's node comes first. The next three
+    /// fields are from the same place.
     pub status: Option<u16>,
     pub grpc_status: Option<u8>,
     pub response_flag: Option<Code>,
@@ -108,7 +118,8 @@ pub struct Problem {
     pub traffic: Code,
     /// The first few clients in alphabetical order: workloads as `namespace/name`, or addresses.
     pub from: Vec<String>,
-    /// The destination, such as `shop/web:80`, `svc/shop/web:80` or `10.1.2.3:80`.
+    /// The destination, such as `shop/web:80`, `svc/shop/web:80` or `10.1.2.3:80`. It is what the client called, if the
+    /// client's node was read. The port is `?` if no node saw it.
     pub to: String,
     /// The first few hosts that the clients asked a gateway for, in alphabetical order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -179,6 +190,10 @@ impl Problem {
     /// Returns whether the calls were seen to work again.
     pub fn is_over(&self) -> bool {
         self.works_since.is_some()
+    }
+
+    pub fn is_hidden_by_retries(&self) -> bool {
+        self.hidden_by_retries == Some(true)
     }
 
     pub fn counts_requests(&self) -> bool {

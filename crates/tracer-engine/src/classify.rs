@@ -12,6 +12,7 @@ mod report;
 mod responder;
 mod rule_out;
 mod silence;
+mod success;
 mod translation;
 mod tunnelled;
 mod unpushed_mtls;

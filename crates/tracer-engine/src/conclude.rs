@@ -320,6 +320,7 @@ fn judge_silence(pass: &mut Pass<'_>, flow: &FlowView<'_>, result: &mut Classifi
 
 fn judge_first_request(pass: &mut Pass<'_>, flow: &FlowView<'_>, result: &mut Classification) -> ControlFlow<Next> {
     let can_wait = pass.can_wait();
+    result.has_error_answer = pass.failures.has_error_answer(flow);
     wait_until(pass.failures.judge_first_request(pass.index, flow, result, pass.now, can_wait))
 }
 

@@ -103,9 +103,13 @@ impl FailureTracker {
     /// Follows a flow through the gateway that it reaches, if there is one.
     pub(crate) fn judge_gateway(&self, index: &Index, flow: &FlowView<'_>, result: &mut Classification) {
         if result.gateway_pod.is_some() {
-            let has_error = self.first_requests.holds_answer(FlowId(flow.root.key().serial()));
-            gateway::connections::judge_flow(&self.gateways, index, flow, result, has_error);
+            gateway::connections::judge_flow(&self.gateways, index, flow, result, self.has_error_answer(flow));
         }
+    }
+
+    /// Returns whether the first request of a flow without a verdict has got an error answer.
+    pub(crate) fn has_error_answer(&self, flow: &FlowView<'_>) -> bool {
+        self.first_requests.holds_answer(FlowId(flow.root.key().serial()))
     }
 
     /// Names the reason of a connect that a gateway has refused.

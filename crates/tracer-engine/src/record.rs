@@ -364,6 +364,8 @@ pub enum EvidenceKind {
     Closed,
     /// Retransmissions on an established connection.
     Retransmit,
+    /// The route works, but the flow's first request got an error, or no answer yet.
+    NoSuccess,
     /// A part of the record may be forged, or was inferred. The text names this part.
     Unconfirmed,
     /// The verdict rests on an assumption, because the facts lack a part of the mesh's configuration.

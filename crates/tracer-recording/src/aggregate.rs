@@ -18,7 +18,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::net::IpAddr;
 use std::time::Duration;
-use tracer_engine::record::{Attribution, FlowRecord, Party, Traffic};
+use tracer_engine::record::{Attribution, EvidenceKind, FlowRecord, Party, Traffic};
 use tracer_istio::gap::GapKind;
 use tracer_istio::net::Ktime;
 use tracer_istio::verdict::{Class, Reason, Symptom};
@@ -119,8 +119,8 @@ struct CoarseKey<'r> {
     /// Whether the client repeated its SYN. The OpenTelemetry export may send flows with a repeated SYN one by one, and
     /// other flows in summaries (`RecordExporter::is_full`). A group must therefore not mix the two kinds.
     repeated_syn: bool,
-    /// Whether a gateway's first answer was an error. Such a flow must not be counted as one that worked.
-    has_gateway_error: bool,
+    /// Whether the first request got an error or no answer. Such a flow must not be counted as one that worked.
+    lacks_success: bool,
 }
 
 /// The second part of a group's key.
@@ -266,7 +266,7 @@ impl RecordLimiter {
             revises: *revises,
             is_interim,
             repeated_syn: record.syn_retransmits > 0,
-            has_gateway_error: gateway.as_ref().is_some_and(|gateway| gateway.status >= Some(400)),
+            lacks_success: record.evidence.iter().any(|line| line.kind == EvidenceKind::NoSuccess),
         };
         let fine = FineKey {
             client: PeerKey::of(client).unwrap_or(PeerKey::External),

@@ -13,12 +13,14 @@ mod journal_search;
 mod problems;
 mod reconcile;
 mod repair;
+mod routes;
 mod search;
 mod series;
 mod state;
 mod subject;
 mod table;
 mod tapes;
+mod tries;
 
 pub use answer_text::Detail;
 pub use subject::Subject;
@@ -150,7 +152,8 @@ async fn find_answer(
         now = now.min(result.state.spans.whole().map_or(now, |read| read.until));
     }
     let is_shown = |problem: &Problem| *all || problem.traffic == "app";
-    let (troubles, hidden): (Vec<_>, Vec<_>) = result.flows.problems(now).into_iter().partition(is_shown);
+    let watch = gaps::watch_clients(&result, &subject, source, question, now);
+    let (troubles, hidden): (Vec<_>, Vec<_>) = result.flows.problems(&watch).into_iter().partition(is_shown);
     let (flows, application_flows) = result.flows.count();
     let mut answer = WhyAnswer {
         version: VERSION.into(),
@@ -185,7 +188,8 @@ async fn find_answer(
     {
         let wider = search::read_subject(searched, &mut subject, TimeRange { since: before.since, ..range }).await?;
         answer.subject = subject.full_name(wider.flows.matches()).unwrap_or(answer.subject);
-        answer.earlier = wider.flows.problems(now);
+        let question = TimeQuestion { range: TimeRange { since: before.since, ..range }, ..question };
+        answer.earlier = wider.flows.problems(&gaps::watch_clients(&wider, &subject, source, question, now));
         answer.earlier.retain(|problem| {
             is_shown(problem) && problem.class == "rejected" && problem.last < since && !problem.is_over()
         });
@@ -225,6 +229,7 @@ async fn find_answer(
 /// Returns the number of the requests in these problems, or of the flows if `of_requests` is `false`.
 fn sum_counts(problems: &[Problem], of_requests: bool) -> u64 {
     let problems = problems.iter().filter(|problem| problem.counts_requests() == of_requests);
+    let problems = problems.filter(|problem| !problem.is_hidden_by_retries());
     problems.map(|problem| problem.count).fold(0, u64::saturating_add)
 }
 

@@ -27,12 +27,14 @@ pub(crate) struct FlowOutline<'l> {
     client: EndpointNames<'l>,
     server: EndpointNames<'l>,
     pub(crate) reporter: &'l str,
-    class: &'l str,
+    pub(crate) class: &'l str,
+    #[serde(borrow)]
+    pub(crate) reason: Option<&'l str>,
     pub(crate) basis: &'l str,
     pub(crate) bytes_received: u64,
     #[serde(borrow)]
     pub(crate) first_bytes: Option<PayloadNames<'l>>,
-    scope: &'l str,
+    pub(crate) scope: &'l str,
     pub(crate) traffic: &'l str,
     symptom: Option<IgnoredAny>,
     revises: Option<IgnoredAny>,
@@ -89,14 +91,14 @@ impl<'l> FlowOutline<'l> {
 
     /// Returns whether `line` is the first record of one flow without a problem. Its outline then has all that counts.
     pub(crate) fn is_plain(&self, line: &str) -> bool {
-        let Self { node, client, server, class, scope, symptom, revises, repeated, .. } = self;
+        let Self { node, client, server, class, reason, scope, symptom, revises, repeated, .. } = self;
         // An answer may show these names, and only the parser of whole records cleans text.
         let names = [Some(*node), client.namespace, client.pod, server.namespace, server.workload, server.service];
         let is_clean = |name: &str| name.len() <= MAX_NAME && name.bytes().all(|byte| byte.is_ascii_graphic());
         !matches!(*class, "rejected" | "undetermined")
             && *scope != "failure"
             && [symptom, revises, repeated].iter().all(|field| field.is_none())
-            && names.into_iter().flatten().all(is_clean)
+            && names.into_iter().chain([Some(*class), *reason]).flatten().all(is_clean)
             && self.gateway.iter().all(|own| {
                 own.backends.iter().map(String::as_str).chain([&*own.namespace, &own.workload]).all(is_clean)
             })

@@ -3,6 +3,8 @@
 mod failures;
 pub(crate) mod flow_records;
 mod gateways;
+mod retries;
+mod scenarios;
 mod states;
 mod subjects;
 

@@ -209,7 +209,7 @@ fn forwarded_payload(flow: &FlowView<'_>) -> ClientBytes {
     )
 }
 
-fn begins_mesh_tls(first: Option<&FirstBytes>) -> bool {
+pub(super) fn begins_mesh_tls(first: Option<&FirstBytes>) -> bool {
     matches!(first.map(|first| &first.payload), Some(Payload::ClientHello(hello)) if hello.is_mesh())
 }
 
@@ -220,6 +220,14 @@ fn chosen_cluster(first: Option<&FirstBytes>) -> Option<ClusterSni<'_>> {
         Payload::ClientHello(hello) if hello.is_mesh() => ClusterSni::parse(hello.sni.as_deref()?),
         _ => None,
     }
+}
+
+/// Returns the pod's port behind the cluster that the client's proxy names in its ClientHello.
+pub(super) fn find_cluster_port(index: &Index, flow: &FlowView<'_>, pod: IpAddr) -> Option<u16> {
+    let cluster = chosen_cluster(flow.root.first_from_client())?;
+    let mut services = index.registry_services_with_endpoint(pod, flow.root.started_at());
+    let chosen = services.find(|(service, port, _)| cluster.host == &*service.hostname && cluster.port == port.number);
+    chosen.map(|(_, _, target_port)| target_port)
 }
 
 /// Returns the user ID of the pod's sidecar. The sidecar does not capture connections of this user.

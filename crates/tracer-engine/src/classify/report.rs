@@ -1,9 +1,9 @@
 //! Turns a classified flow into its record.
 
-use super::calls::{Calls, ports_in_policies};
+use super::calls::{Calls, find_cluster_port, ports_in_policies};
 use super::candidates::{CandidateOutcome, Candidates};
 use super::end_component::end_component;
-use super::{late_facts, tunnelled};
+use super::{late_facts, success, tunnelled};
 use crate::evidence::{EvidenceList, NO_SOCKET, arrival_port, has_non_http_answer};
 use crate::flow::{
     ConnectionDrops, FlowView, Leg, LegSocket, ReportedVerdict, Side, SocketRole, is_inbound_passthrough,
@@ -52,6 +52,8 @@ pub struct Classification {
     pub service: Option<ObjectKey>,
     pub evidence: Vec<EvidenceLine>,
     pub failure: Option<Box<Failure>>,
+    /// Whether the probes reported an error answer to the first request.
+    pub(crate) has_error_answer: bool,
     /// The gateway that the flow reaches.
     pub gateway_pod: Option<Arc<Pod>>,
     pub gateway: Option<Box<GatewayVisit>>,
@@ -86,6 +88,7 @@ impl Classification {
             service: chosen_service(index, remaining.iter().map(|candidate| candidate.outcome)),
             evidence: evidence.iter().map(|piece| piece.to_line(root_kind)).collect(),
             failure: None,
+            has_error_answer: false,
             gateway_pod: None,
             gateway: None,
             calls: Calls::new(),
@@ -183,6 +186,9 @@ impl Classification {
         });
         let server = called_party(index, server, server_owner, self.service);
         let assumption = find_assumption(index, &client, &server);
+        let may_count_as_success = !matches!(self.verdict.class, Class::Rejected | Class::Undetermined);
+        let no_success_line =
+            success::doubt_success(flow, self.has_error_answer, root_kind(flow)).filter(|_| may_count_as_success);
         FlowRecord {
             at,
             id: flow_id(flow),
@@ -210,6 +216,7 @@ impl Classification {
             evidence: self
                 .evidence
                 .into_iter()
+                .chain(no_success_line)
                 .chain(inferred_port_line)
                 .chain(unseen_pod_line)
                 .chain(assumption)
@@ -371,7 +378,7 @@ fn scope(flow: &FlowView<'_>) -> VerdictScope {
 
 /// Infers the destination port of a flow that was seen only at the destination's proxy. Normally, the proxy's connect
 /// to the application shows this port. If the proxy reuses an open connection, there is no such connect. The port can
-/// then be inferred only if all Services of the pod have the same single target port.
+/// then be inferred from the cluster in the ClientHello, or if all Services of the pod have the same single target port.
 ///
 /// With ztunnel, a missing connect can also mean that a policy denied the call. A denied call may have gone to any
 /// port, even to one that no Service declares. So the Services are ignored in two cases that make a denial plausible:
@@ -385,6 +392,9 @@ fn inferred_port(index: &Index, flow: &FlowView<'_>, denied_port: Option<u16>) -
     let server = flow.root.server.as_ref().filter(|server| server.role == SocketRole::Inbound)?;
     if flow.root.client.is_some() || arrival_port(flow).is_some() {
         return None;
+    }
+    if let Some(port) = find_cluster_port(index, flow, server.socket.local.ip) {
+        return Some((port, "this is the target port of the Service that the client's proxy named"));
     }
     let mut why = "the proxy reused a connection, and this is the only target port of the pod's Services";
     if server.socket.owner.mark == ZTUNNEL_MARK {

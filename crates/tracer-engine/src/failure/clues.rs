@@ -59,12 +59,14 @@ pub(super) enum ClueKind {
     },
 }
 
-/// A client on another node with connections to a sidecar on this one.
+/// A client with connections to a sidecar on this node.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct RemoteClient {
+pub(super) struct InboundClient {
     pub address: Endpoint,
     /// The client's latest flow.
     pub flow: u64,
+    /// Whether the client's pod is on this node too.
+    pub is_on_this_node: bool,
     open: u32,
     closed_at: Ktime,
 }
@@ -77,9 +79,9 @@ pub(super) struct ClueTable {
     idle_closes: HashMap<Endpoint, VecDeque<(Ktime, Duration)>>,
     /// When the connections of each pod to istiod began to fail, and when one last did.
     without_istiod: HashMap<IpAddr, (Ktime, Ktime)>,
-    remote_clients: HashMap<IpAddr, BTreeMap<IpAddr, RemoteClient>>,
-    /// The sockets that `remote_clients` counts.
-    remote_sockets: HashSet<Cookie>,
+    inbound_clients: HashMap<IpAddr, BTreeMap<IpAddr, InboundClient>>,
+    /// The sockets that `inbound_clients` counts.
+    inbound_sockets: HashSet<Cookie>,
     /// When a connection with each address last opened, while any connection hangs.
     alive: HashMap<IpAddr, Ktime>,
     last_stall: Option<Ktime>,
@@ -95,7 +97,7 @@ const SPAN: Duration = Duration::from_secs(1);
 const MAX_CLUES_PER_POD: usize = 192;
 /// The largest number of keys in each map, and of clients for each pod.
 const MAX_KEYS: usize = 4096;
-const MAX_REMOTE_SOCKETS: usize = 1 << 20;
+const MAX_INBOUND_SOCKETS: usize = 1 << 20;
 const IDLE_SAMPLES: usize = 16;
 const RETENTION: Duration = Duration::from_mins(5);
 /// A server can have an idle timeout of many minutes, so its closes are kept longer than the other clues.
@@ -142,10 +144,10 @@ impl ClueTable {
                 }
             }
             SocketChange::Closed(close) => {
-                self.note_end_of_remote(event);
+                self.note_end_of_inbound(event);
                 self.note_close(event, view, close);
             }
-            SocketChange::Gone => self.note_end_of_remote(event),
+            SocketChange::Gone => self.note_end_of_inbound(event),
             _ => {}
         }
     }
@@ -238,24 +240,26 @@ impl ClueTable {
         {
             insert_bounded(&mut self.alive, remote.ip, event.at);
         }
-        let has_room = self.remote_sockets.len() < MAX_REMOTE_SOCKETS && has_room(&self.remote_clients, &local.ip);
-        if view.role != SocketRole::Inbound || !view.is_alone || !has_room {
+        let has_room = self.inbound_sockets.len() < MAX_INBOUND_SOCKETS && has_room(&self.inbound_clients, &local.ip);
+        if view.role != SocketRole::Inbound || !has_room {
             return;
         }
-        let clients = self.remote_clients.entry(local.ip).or_default();
+        let clients = self.inbound_clients.entry(local.ip).or_default();
         if (clients.len() < MAX_KEYS || clients.contains_key(&remote.ip))
-            && self.remote_sockets.insert(event.socket.cookie)
+            && self.inbound_sockets.insert(event.socket.cookie)
         {
             let open = clients.get(&remote.ip).map_or(0, |client| client.open) + 1;
-            clients.insert(remote.ip, RemoteClient { address: remote, flow: view.flow, open, closed_at: event.at });
+            let (flow, is_on_this_node) = (view.flow, !view.is_alone);
+            clients
+                .insert(remote.ip, InboundClient { address: remote, flow, is_on_this_node, open, closed_at: event.at });
         }
     }
 
-    fn note_end_of_remote(&mut self, SocketEvent { at, socket, .. }: &SocketEvent) {
-        if !self.remote_sockets.is_empty()
-            && self.remote_sockets.remove(&socket.cookie)
+    fn note_end_of_inbound(&mut self, SocketEvent { at, socket, .. }: &SocketEvent) {
+        if !self.inbound_sockets.is_empty()
+            && self.inbound_sockets.remove(&socket.cookie)
             && let Some(client) =
-                self.remote_clients.get_mut(&socket.local.ip).and_then(|all| all.get_mut(&socket.remote.ip))
+                self.inbound_clients.get_mut(&socket.local.ip).and_then(|all| all.get_mut(&socket.remote.ip))
         {
             client.open = client.open.saturating_sub(1);
             client.closed_at = *at;
@@ -356,7 +360,7 @@ impl ClueTable {
         self.idle_closes.retain(|_, closes| closes.back().is_some_and(|(at, _)| now.since(*at) < retention));
         self.without_istiod.retain(|_, (_, last)| is_recent(*last));
         self.without_relay_header.retain(|_, at| now.since(*at) < IDLE_RETENTION);
-        self.remote_clients.retain(|_, clients| {
+        self.inbound_clients.retain(|_, clients| {
             clients.retain(|_, client| client.open > 0 || now.since(client.closed_at) < RETENTION / 10);
             !clients.is_empty()
         });
@@ -388,9 +392,9 @@ impl ClueTable {
         self.without_istiod.get(&pod).map(|(since, _)| *since)
     }
 
-    /// Returns the clients on other nodes that had a connection to this pod at the time `at`, or later.
-    pub(super) fn remote_clients(&self, pod: IpAddr, at: Ktime) -> impl Iterator<Item = &RemoteClient> {
-        let clients = self.remote_clients.get(&pod).into_iter().flat_map(BTreeMap::values);
+    /// Returns the clients that had a connection to this pod at the time `at`, or later.
+    pub(super) fn inbound_clients(&self, pod: IpAddr, at: Ktime) -> impl Iterator<Item = &InboundClient> {
+        let clients = self.inbound_clients.get(&pod).into_iter().flat_map(BTreeMap::values);
         clients.filter(move |client| client.open > 0 || client.closed_at >= at)
     }
 

@@ -1,7 +1,7 @@
 //! Turns a finding into a record.
 
-use super::case::{Case, SLACK};
-use super::clues::ClueKind;
+use super::case::{Case, SLACK, has_sidecar};
+use super::clues::{ClueKind, InboundClient};
 use super::finding::{Finding, Time};
 use super::gateway::{GatewayCall, Passage};
 use super::groups::Group;
@@ -28,7 +28,7 @@ use tracer_istio::walk::outcome::Component;
 pub(super) fn failure_record(case: &Case<'_>, group: &Group, finding: Finding) -> Option<FlowRecord> {
     let (seen, index) = (case.seen, case.known.index);
     let (client, flow, count) = match seen.vantage {
-        Vantage::Local => remote_share(case)?,
+        Vantage::Local => unreported_share(case, &finding)?,
         Vantage::Source | Vantage::Destination => (seen.client, seen.flow, seen.count),
     };
     let client_owner = match seen.vantage {
@@ -97,22 +97,32 @@ pub(super) fn failure_record(case: &Case<'_>, group: &Group, finding: Finding) -
     })
 }
 
-/// Returns the client, the flow and the number of the failures on a local leg that belong to clients on other nodes.
-/// The client stays unknown if the pod has several such clients.
-fn remote_share(case: &Case<'_>) -> Option<(Endpoint, u64, u64)> {
+/// Returns the client, the flow and the number of the failures on a local leg that no client on this node has seen. They
+/// belong to clients on other nodes, or a sidecar on this node has repeated the request. The client stays unknown if the
+/// pod has several.
+fn unreported_share(case: &Case<'_>, finding: &Finding) -> Option<(Endpoint, u64, u64)> {
     let (seen, known) = (case.seen, case.known);
-    let mut clients = known.clues.remote_clients(seen.server.ip, seen.at.before(SLACK));
-    let first = clients.next()?;
+    let all = known.clues.inbound_clients(seen.server.ip, seen.at.before(SLACK));
+    let (near, remote): (Vec<&InboundClient>, Vec<_>) = all.partition(|client| client.is_on_this_node);
+    let can_retry =
+        |client: &&InboundClient| known.pod_with(client.address.ip, seen.at).is_some_and(|pod| has_sidecar(pod));
+    let is_retried_here = remote.is_empty() && finding.is_app_error && near.iter().all(can_retry);
+    let clients = if is_retried_here { &near } else { &remote };
+    let first = clients.first()?;
     let leads_here = |called: Endpoint| match known.index.address_owner(called.ip, seen.at) {
         AddressOwner::Service(service) => {
             case.called_pod.is_some_and(|pod| limits::serves(known.index, std::slice::from_ref(&service.key), pod))
         }
         _ => called.ip == seen.server.ip,
     };
-    let nearby = known.clues.between(seen.at.before(SLACK), case.until + SLACK).map(|(_, clue)| clue);
-    let reported = nearby.filter(|clue| matches!(clue.kind, ClueKind::Failed { .. }) && leads_here(clue.peer));
-    let count = seen.count.saturating_sub(reported.map(|clue| clue.count).sum());
-    let (client, flow) = if clients.next().is_none() { (first.address, first.flow) } else { (seen.client, seen.flow) };
+    // A route can lead here from any address.
+    let is_of_client = |pod| is_retried_here && near.iter().any(|client| client.address.ip == pod);
+    let nearby = known.clues.between(seen.at.before(SLACK), case.until + SLACK);
+    let reported = nearby.filter(|(pod, clue)| {
+        matches!(clue.kind, ClueKind::Failed { .. }) && (leads_here(clue.peer) || is_of_client(*pod))
+    });
+    let count = seen.count.saturating_sub(reported.map(|(_, clue)| clue.count).sum());
+    let (client, flow) = if clients.len() == 1 { (first.address, first.flow) } else { (seen.client, seen.flow) };
     (count > 0 || seen.count == 0).then_some((client, flow, count))
 }
 
@@ -163,8 +173,13 @@ pub(super) fn describe(seen: &Sighting, finding: &Finding) -> Failure {
         _ => (None, None),
     };
     // Without a reason, the general text says nothing about this failure.
+    let receiver = match seen.role {
+        SocketRole::Local if seen.vantage == Vantage::Local => "The server's proxy",
+        SocketRole::Inbound => "The client or its proxy",
+        _ => "The client",
+    };
     let lacks_text = finding.reason.is_none_or(|reason| reason == Reason::AnswerCut);
-    let what = lacks_text.then(|| format!("The client got {}.", describe_sign(seen, finding.written_by)));
+    let what = lacks_text.then(|| format!("{receiver} got {}.", describe_sign(seen, finding.written_by)));
     let details: Vec<String> = what.into_iter().chain(finding.details.iter().cloned()).collect();
     Failure {
         count: seen.count,

@@ -179,7 +179,11 @@ impl<'w> AnswerWriter<'w> {
         let more = if responses.len() > MAX_RESPONSES { " and others" } else { "" };
         let responses = responses[..responses.len().min(MAX_RESPONSES)].join(", ");
         let responses = if responses.is_empty() { responses } else { format!(" ({responses}{more})") };
-        let amount = count(problem.count, if problem.counts_requests() { "request" } else { "flow" });
+        let amount = match problem.count {
+            1 if problem.is_hidden_by_retries() => "1 try".to_owned(),
+            tries if problem.is_hidden_by_retries() => format!("{tries} tries"),
+            amount => count(amount, if problem.counts_requests() { "request" } else { "flow" }),
+        };
         let traffic = if traffic == "app" { String::new() } else { format!(", {traffic} traffic") };
         let [first, last] = [first, last].map(|time| self.format_time(*time));
         let time = if first == last { first } else { format!("{first} to {last}") };
@@ -198,7 +202,7 @@ impl<'w> AnswerWriter<'w> {
             write_path(gateway, columns, out)?;
         }
         write_wrapped(&problem.explanation, "   ", columns, None, out)?;
-        if let Some(text) = self.describe_state(problem) {
+        for text in describe_retries(problem).into_iter().chain(self.describe_state(problem)) {
             write_wrapped(&text, "   ", columns, None, out)?;
         }
         if problem.state == ProblemState::Fixed {
@@ -209,9 +213,11 @@ impl<'w> AnswerWriter<'w> {
     }
 
     fn describe_state(&self, problem: &Problem) -> Option<String> {
+        let proof =
+            if problem.only_connections_checked { "new connections get through" } else { "the same calls work" };
         Some(match (problem.state, problem.works_since.map(|time| self.format_time(time))) {
-            (ProblemState::Fixed, Some(time)) => format!("A change has fixed this: the same calls work since {time}."),
-            (_, Some(time)) => format!("This has stopped: the same calls work since {time}."),
+            (ProblemState::Fixed, Some(time)) => format!("A change has fixed this: {proof} since {time}."),
+            (_, Some(time)) => format!("This has stopped: {proof} since {time}."),
             _ if problem.only_open_connections && problem.cause.as_deref() != Some(Cause::ConnectionTooOld.code()) => {
                 "New connections work, but a change does not reach the connections \
                                                    that were already open. Restart the client."
@@ -342,6 +348,23 @@ impl<'w> AnswerWriter<'w> {
     }
 }
 
+/// Returns a sentence if the client may have seen fewer failures than the server.
+fn describe_retries(problem: &Problem) -> Option<String> {
+    Some(match (problem.hidden_by_retries, problem.retried) {
+        (Some(true), _) => {
+            "The client saw none of these errors: its proxy retried the requests, or had only mirrored them. \
+                            Retries add load and delay, and a request fails if all its tries do."
+                .to_owned()
+        }
+        (None, _) => {
+            "Only the server's node reported this. If the client's proxy retries, the client saw fewer errors."
+                .to_owned()
+        }
+        (Some(false), 0) => return None,
+        (Some(false), retried) => format!("The client's proxy also retried after {}.", count(retried, "further error")),
+    })
+}
+
 /// Returns `problem 2` or `problems 2, 3` for the indexes of problems.
 fn list_problems(indexes: &BTreeSet<usize>) -> String {
     let numbers: Vec<String> = indexes.iter().map(|index| (index + 1).to_string()).collect();
@@ -427,6 +450,9 @@ mod tests {
             hosts: Vec::new(),
             idle: true,
             only_open_connections: false,
+            only_connections_checked: false,
+            hidden_by_retries: None,
+            retried: 0,
         };
         let answer = WhyAnswer {
             version: "v1".into(),

@@ -55,11 +55,33 @@ impl From<&FlowOutline<'_>> for ObservedCall {
     }
 }
 
-/// Returns whether the record of a flow without a problem shows that its call worked. A sidecar accepts every
-/// connection of its application, so a predicted verdict shows that only together with an answer. A gateway
-/// accepts every connection too, so its answer must be no error, or the start of a TLS handshake.
+/// The kind of evidence which states that a flow's first request got an error, or no answer.
+pub(super) const NO_SUCCESS: &str = "no-success";
+
+/// Returns whether the record of a flow without a problem shows that its call worked, unless it has the evidence
+/// `NO_SUCCESS`. A sidecar accepts every connection of its application, so a predicted verdict shows that only together
+/// with an answer. Records of older daemons lack that evidence, but have the status of a gateway.
 pub(super) fn shows_success(basis: &str, bytes_received: u64, gateway: Option<&GatewayVisit>) -> bool {
     (basis == "observed" || bytes_received > 0) && gateway.is_none_or(|gateway| gateway.status < Some(400))
+}
+
+/// The place of a flow among those of its daemon, in the order in which they began.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FlowOrder {
+    daemon: u32,
+    serial: u64,
+}
+
+impl FlowOrder {
+    /// Reads the id of a record, which ends with the flow's serial number.
+    pub(super) fn of(id: &str) -> Option<Self> {
+        let (daemon, serial) = id.rsplit_once('-')?;
+        Some(Self { daemon: hash(daemon) as u32, serial: serial.parse().ok()? })
+    }
+
+    pub(super) fn is_after(self, other: Self) -> bool {
+        self.daemon == other.daemon && self.serial > other.serial
+    }
 }
 
 pub(super) fn hash(value: impl Hash) -> u64 {

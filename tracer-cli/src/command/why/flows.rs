@@ -4,20 +4,21 @@
 //! Records may arrive in any order, and more than once. If a flow has several records, the newest one counts. Failures
 //! have the id of their flow, but each of them counts on its own.
 
-use super::call::{ObservedCall, hash, shows_success};
+use super::call::{FlowOrder, NO_SUCCESS, ObservedCall, hash, shows_success};
 use super::gateways::SeenGateways;
 use super::problems::{FlowCount, group_problems};
 use super::reconcile::reconcile;
-use super::series::{Report, ReportKind, Series, SeriesTable};
-use super::state::Successes;
+use super::routes::ClientRoutes;
+use super::series::{Report, ReportKind, Series, SeriesTable, is_http};
+use super::state::{Success, Successes};
 use super::subject::{NameMatches, Subject};
+use super::tries::{ClientWatch, judge_tries};
 use crate::records::outline::{FlowOutline, RecordNames};
 use crate::records::{RecordedGaps, ReportTraits, SourceLine, SourceState, TimeRange, shared_handshake};
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use tracer_api::{Code, Line, PodPlaces, Problem, Record};
 use tracer_istio::net::Name;
-use tracer_istio::verdict::Reason;
 
 /// The largest number of assumptions that an answer lists.
 const MAX_ASSUMPTIONS: usize = 3;
@@ -51,6 +52,7 @@ pub(super) struct SubjectFlows {
     /// The hashes of the ids of the flows that had a failed request.
     flows_with_failures: HashSet<u64>,
     table: SeriesTable,
+    routes: ClientRoutes,
     matches: NameMatches,
     nodes: BTreeSet<Name>,
     backing_workloads: BTreeSet<(String, String)>,
@@ -64,7 +66,9 @@ struct LatestReport {
     /// Present if the flow has a problem.
     problem: Option<Report>,
     /// Present if the record shows that the call worked.
-    success: Option<ObservedCall>,
+    success: Option<Success>,
+    /// The index of the call in `ClientRoutes`.
+    route: Option<usize>,
     /// Present if the record stands for many flows: their number, and whether the source reported them.
     repeated: Option<(u64, bool)>,
     /// Present if the other node may report the same flow: a hash of the handshake, and whether this is the source's.
@@ -99,11 +103,14 @@ impl SearchResult {
             .peers
             .add_outline(outline, line, time, range, |server| server.is_none_or(|own| subject.includes(own)));
         self.flow_losses += u64::from(outline.events_lost > 0);
-        let success =
-            shows_success(outline.basis, outline.bytes_received, outline.gateway.as_deref()).then(|| outline.into());
+        let (call, verdict) = (ObservedCall::from(outline), (outline.class, outline.reason));
+        let has_worked = shows_success(outline.basis, outline.bytes_received, outline.gateway.as_deref())
+            && !line.contains(NO_SUCCESS);
+        let success = has_worked.then(|| Success { call, time, order: FlowOrder::of(outline.id) });
+        let route = self.flows.routes.add(call, &outline.names(), verdict, outline.scope == "first-request");
         let handshake = outline.handshake.filter(|_| outline.outcome != "still-connecting");
         let handshake = handshake.map(|handshake| (hash(handshake), by_source));
-        let report = LatestReport { time, is_application, problem: None, success, repeated: None, handshake };
+        let report = LatestReport { time, is_application, problem: None, success, route, repeated: None, handshake };
         let latest = self.flows.flows.entry(hash(outline.id)).or_insert(report);
         if latest.time < time {
             *latest = report;
@@ -166,24 +173,31 @@ impl SubjectFlows {
         if self.flows.get(&flow).is_some_and(is_current) {
             return;
         }
-        let (is_unused, is_problem) =
-            (record.reason.as_deref() == Some(Reason::NoPayload.code()), record.has_problem());
+        let is_problem = record.has_problem();
         let repeated = record.repeated.as_ref().map(|repeated| (repeated.count, record.reporter == "source"));
         let kind = if repeated.is_some() { ReportKind::RepeatedFlows } else { ReportKind::Flow };
-        let problem = is_problem.then(|| self.table.add(record, kind));
+        let route = self.add_route(record);
+        let problem = is_problem.then(|| self.table.add(record, kind, route));
         let is_application = record.traffic == "app";
-        let has_worked =
-            !is_problem && !is_unused && shows_success(&record.basis, record.bytes_received, record.gateway.as_deref());
+        let has_worked = !is_problem
+            && record.class != "undetermined"
+            && shows_success(&record.basis, record.bytes_received, record.gateway.as_deref())
+            && record.evidence.iter().all(|line| line.kind != NO_SUCCESS);
         // If the flows of a record differ, its time may be that of another call than the one it describes.
         let is_anonymous = |field: &Code| field == "client" && record.gateway.is_some() && record.client.pod.is_none();
         let is_one_call = record.repeated.as_ref().is_none_or(|repeated| repeated.various.iter().all(is_anonymous));
-        let success = (has_worked && is_one_call).then(|| record.into());
+        let (time, order) = (record.time, FlowOrder::of(&record.id));
+        let success = (has_worked && is_one_call).then(|| Success { call: record.into(), time, order });
         let handshake = shared_handshake(record).map(|handshake| (hash(handshake), record.reporter == "source"));
-        self.flows
-            .insert(flow, LatestReport { time: record.time, is_application, problem, success, repeated, handshake });
+        self.flows.insert(flow, LatestReport { time, is_application, problem, success, route, repeated, handshake });
     }
 
-    /// Keeps one of the two reports of each connection between nodes. A rejection gives way only to another one.
+    fn add_route(&mut self, record: &Record) -> Option<usize> {
+        self.routes.add(record.into(), &record.into(), (&record.class, record.reason.as_deref()), is_http(record))
+    }
+
+    /// Keeps one of the two reports of each connection between nodes. A rejection gives way only to another one. The
+    /// destination's report gets the route of the source's.
     pub(super) fn merge_reports(&mut self) {
         let of_side = |by_source: bool| {
             let flows = self.flows.iter().filter_map(|(id, flow)| Some((flow.handshake?, id)));
@@ -207,16 +221,20 @@ impl SubjectFlows {
         };
         let destinations: HashMap<u64, u64> = of_side(false).collect();
         let pairs = of_side(true).filter_map(|(handshake, id)| Some((id, *destinations.get(&handshake)?)));
-        let worse = pairs.map(|(source, destination)| {
+        let ranked = pairs.map(|(source, destination)| {
             let (own, other) = (traits(source, true), traits(destination, false));
             let is_better = match [&own, &other].map(|report| report.class == "rejected") {
                 [is_rejected, is_other_rejected] if is_rejected != is_other_rejected => is_rejected,
                 _ => own.outranks(&other),
             };
-            if is_better { destination } else { source }
+            if is_better { (source, destination) } else { (destination, source) }
         });
-        for id in worse.collect::<Vec<_>>() {
-            self.flows.remove(&id);
+        for (better, worse) in ranked.collect::<Vec<_>>() {
+            let Some(removed) = self.flows.remove(&worse) else { continue };
+            if let Some(report) = self.flows.get_mut(&better).and_then(|flow| flow.problem.as_mut()) {
+                report.route = report.route.or(removed.route);
+                report.is_confirmed |= removed.problem.is_some();
+            }
         }
     }
 
@@ -235,7 +253,8 @@ impl SubjectFlows {
     }
 
     fn add_failure(&mut self, record: &Record, kind: ReportKind) {
-        let report = self.table.add(record, kind);
+        let route = self.add_route(record);
+        let report = self.table.add(record, kind, route);
         self.failures.entry(hash((&record.id, report.time, report.series, report.count))).or_insert(report);
     }
 
@@ -276,9 +295,7 @@ impl SubjectFlows {
     /// reports 7 of another. The answer lists 17 flows, but a single `FlowCount` would keep only the larger number, 10.
     pub(super) fn count(&self) -> (u64, u64) {
         let mut counts: HashMap<_, FlowCount> = HashMap::new();
-        for &LatestReport { time: _, is_application, problem, success: _, repeated, handshake: _ } in
-            self.flows.values()
-        {
+        for &LatestReport { is_application, problem, repeated, .. } in self.flows.values() {
             let problem = problem.map(|report| &self.table.series[report.series].key.problem);
             let (count, by_source) = repeated.unwrap_or((1, true));
             counts.entry((is_application, problem)).or_default().add(count, repeated.is_some(), by_source);
@@ -305,14 +322,15 @@ impl SubjectFlows {
         self.backing_workloads.clone()
     }
 
-    /// Returns the problems, the most important first. `now` is the end of the time that the records cover.
-    pub(super) fn problems(&self, now: Timestamp) -> Vec<Problem> {
+    /// Returns the problems, the most important first.
+    pub(super) fn problems(&self, watch: &ClientWatch<'_>) -> Vec<Problem> {
         let is_in_series = |id: &str, series| {
             self.flows.get(&hash(id)).and_then(|flow| flow.problem).is_some_and(|report| report.series == series)
         };
-        let reports = self.reconciled_reports();
+        let mut reports = self.reconciled_reports();
+        judge_tries(&self.table.series, &self.routes, watch, &mut reports);
         let healthy = self.flows.iter().filter(|(id, _)| !self.flows_with_failures.contains(id));
-        let successes = Successes::new(&reports, healthy.filter_map(|(_, flow)| Some((flow.success?, flow.time))));
-        group_problems(&self.table.series, &reports, &successes, now, is_in_series)
+        let successes = Successes::new(&reports, healthy.filter_map(|(_, flow)| flow.success));
+        group_problems(&self.table.series, &self.routes, &reports, &successes, watch.now, is_in_series)
     }
 }

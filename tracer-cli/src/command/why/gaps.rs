@@ -1,10 +1,12 @@
 //! Finds the gaps of an answer of `why` that concern its subject. `SourceState` finds those of the source.
 
 use super::flows::SearchResult;
-use super::subject::ALL_PODS;
+use super::subject::{ALL_PODS, Subject};
+use super::tries::ClientWatch;
 use crate::command::ClassGuard;
 use crate::command::text::count;
 use crate::records::{RecordSource, TimeQuestion, list_nodes};
+use jiff::Timestamp;
 use tracer_api::{Coverage, Gap, Limitation, PodPlaces, ProblemState, WhyAnswer};
 use tracer_istio::gap::GapKind;
 use tracer_istio::net::Name;
@@ -43,6 +45,40 @@ pub(super) fn find_coverage(
     coverage.extend(result.gaps.find_gaps());
     result.assumptions.iter().for_each(|assumption| coverage.add_note(GapKind::MeshConfig, assumption));
     coverage
+}
+
+/// Returns how far the silence of a client's node shows that no request failed there.
+pub(super) fn watch_clients<'s>(
+    result: &SearchResult,
+    subject: &'s Subject,
+    source: &RecordSource,
+    question: TimeQuestion,
+    now: Timestamp,
+) -> ClientWatch<'s> {
+    use GapKind::{
+        EventsLost, FirstBytes, GrpcStatus, HookOff, LaterRequests, LinesSkipped, Node, NotReady, RecordsLost,
+        SocketsUntracked, Status,
+    };
+    const HIDING: [GapKind; 11] = [
+        EventsLost,
+        FirstBytes,
+        GrpcStatus,
+        HookOff,
+        LaterRequests,
+        LinesSkipped,
+        Node,
+        NotReady,
+        RecordsLost,
+        SocketsUntracked,
+        Status,
+    ];
+    let mut coverage = Coverage::new(None);
+    result.state.cover(source, &question, false, &mut coverage);
+    let may_hide = coverage.gaps().iter().any(|gap| HIDING.iter().any(|kind| gap.code == kind.code()));
+    let covered = result.state.covered(source, question.range).filter(|_| !may_hide && result.flow_losses == 0);
+    let read = result.state.nodes().len() as u64;
+    let has_all_nodes = result.count_cluster_nodes().is_some_and(|nodes| (1..=read).contains(&nodes));
+    ClientWatch { subject, complete_since: covered.map(|covered| covered.since), has_all_nodes, now }
 }
 
 /// Returns a gap if the guard would pass undetermined flows that may have a class for which it fails.

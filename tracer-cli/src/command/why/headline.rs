@@ -16,10 +16,20 @@ pub(super) fn summarize(answer: &WhyAnswer, conclusion: Conclusion, format: &dyn
         _ if troubles.is_empty() => summarize_absence(answer, &flows),
         _ => count_problems(answer),
     };
+    let tries = troubles.iter().filter(|problem| problem.is_hidden_by_retries()).map(|problem| problem.count);
+    let errors = count(tries.fold(0, u64::saturating_add), "error");
+    let summary = match troubles.iter().filter(|problem| problem.is_hidden_by_retries()).count() {
+        0 => summary,
+        hidden if hidden == troubles.len() => format!("retries hid {errors} from the clients"),
+        _ => format!("{summary}; retries hid {errors}"),
+    };
     let last = troubles.iter().map(|problem| problem.last).max().filter(|_| troubles.iter().all(Problem::is_over));
     match last {
         _ if !earlier.is_empty() => {
             format!("{summary}, but {} may remain", count(earlier.len() as u64, "earlier problem"))
+        }
+        Some(last) if troubles.iter().any(|problem| problem.only_connections_checked) => {
+            format!("{summary}, the last at {}; new connections get through again", format(last))
         }
         Some(last) => format!("{summary}, the last at {}; these calls work again", format(last)),
         None => summary,
@@ -32,6 +42,7 @@ fn count_problems(answer: &WhyAnswer) -> String {
     let flows = count(if has_other_traffic { *flows } else { *application_flows }, "flow");
     let sum = |is_counted: &dyn Fn(&str) -> bool| {
         let problems = troubles.iter().filter(|problem| !problem.counts_requests() && is_counted(&problem.class));
+        let problems = problems.filter(|problem| !problem.is_hidden_by_retries());
         problems.map(|problem| problem.count).fold(0, u64::saturating_add)
     };
     let (rejected, undetermined) = (sum(&|class| class == "rejected"), sum(&|class| class == "undetermined"));

@@ -1,6 +1,7 @@
 //! Groups reports into the problems of an answer. The flows and requests of one problem have the same destination and
 //! failed in the same way (`ProblemKey`).
 
+use super::routes::ClientRoutes;
 use super::series::{ProblemKey, RecordTexts, Report, ReportKind, Series, SeriesKey};
 use super::state::{Successes, judge_by_records, sort_problems};
 use jiff::Timestamp;
@@ -40,37 +41,76 @@ impl FlowCount {
 /// verdict of the series with an index. `now` is the end of the time that the records cover.
 pub(super) fn group_problems(
     series: &[Series],
+    routes: &ClientRoutes,
     reports: &[Report],
     successes: &Successes,
     now: Timestamp,
     is_in_series: impl Fn(&str, usize) -> bool,
 ) -> Vec<Problem> {
-    let mut groups: HashMap<&ProblemKey, Vec<&Report>> = HashMap::new();
+    let mut parts: BTreeMap<_, Vec<&Report>> = BTreeMap::new();
     for report in reports {
-        groups.entry(&series[report.explained_by].key.problem).or_default().push(report);
+        parts.entry((report.explained_by, report.route)).or_default().push(report);
     }
-    let to_problem = |reports: Vec<&Report>| {
-        let mut problem = to_problem(series, &reports, &is_in_series)?;
-        judge_by_records(&mut problem, &reports, successes, now);
+    let mut groups: HashMap<ProblemKey, Vec<&Report>> = HashMap::new();
+    for ((explained_by, route), reports) in parts {
+        let mut key = series[explained_by].key.problem.clone();
+        if let Some(route) = route.map(|route| routes.get(route)) {
+            key.to.clone_from(&route.to);
+            if let Some((class, reason)) =
+                route.verdict.clone().filter(|_| key.symptom.is_some() && key.reason.is_none())
+            {
+                (key.class, key.reason, key.candidates) = (class, Some(reason), Vec::new());
+            }
+        }
+        groups.entry(key).or_default().extend(reports);
+    }
+    let to_problem = |(key, reports): (ProblemKey, Vec<&Report>)| {
+        let (retried, seen): (Vec<&Report>, Vec<_>) = reports.into_iter().partition(|report| report.is_retried);
+        let counted = if seen.is_empty() { &retried } else { &seen };
+        let may_be_hidden = |report: &&Report| {
+            let own = &series[report.series];
+            let may_have_proxy = own.has_sidecar_client || own.client_ip.is_unspecified();
+            !own.key.by_source && !report.is_confirmed && own.can_be_retried && may_have_proxy
+        };
+        let hidden_by_retries = (seen.is_empty() || !seen.iter().all(may_be_hidden)).then_some(seen.is_empty());
+        let problem = to_problem(key, series, counted, &is_in_series)?;
+        let mut problem = Problem { hidden_by_retries, retried: count(series, &retried), ..problem };
+        judge_by_records(&mut problem, counted, successes, now);
+        problem.only_connections_checked = problem.is_over()
+            && !counted.iter().any(|report| {
+                series[report.series].is_http || report.route.is_some_and(|route| routes.get(route).is_http)
+            });
         Some(problem)
     };
-    let mut problems: Vec<Problem> = groups.into_values().filter_map(to_problem).collect();
+    let mut problems: Vec<Problem> = groups.into_iter().filter_map(to_problem).collect();
     sort_problems(&mut problems);
     problems
 }
 
 /// Returns the problem of one group, or `None` if the group is empty.
-fn to_problem(series: &[Series], reports: &[&Report], is_in_series: impl Fn(&str, usize) -> bool) -> Option<Problem> {
+fn to_problem(
+    key: ProblemKey,
+    series: &[Series],
+    reports: &[&Report],
+    is_in_series: impl Fn(&str, usize) -> bool,
+) -> Option<Problem> {
     let explaining = reports.iter().map(|report| &series[report.explained_by]);
-    let Series { key, newest, .. } = explaining.max_by_key(|series| (series.key.has_failure, series.newest.time))?;
+    let Series { newest, .. } = explaining.max_by_key(|series| (series.key.has_failure, series.newest.time))?;
     let ProblemKey { class, reason, cause, candidates, ended_at, symptom, connecting, traffic, to, gateway_route: _ } =
-        key.problem.clone();
+        key;
     let RecordTexts { time: _, id, explanation, remedy, failure, gateway } = newest;
     let failure = failure.as_deref();
     let has_requests = reports.iter().any(|report| report.kind == ReportKind::FailedRequests);
+    // Only the client's node knows what the client got. The node that explains it may add Envoy's flag.
     let response = |report: &&Report| {
-        [report.explained_by, report.series].into_iter().find_map(|index| series[index].key.response.as_ref())
+        let [own, explaining] = [report.series, report.explained_by].map(|index| series[index].key.response.as_ref());
+        explaining.filter(|explaining| own.is_none_or(|own| explaining.starts_with(own))).or(own)
     };
+    let sources = reports.iter().map(|report| &series[report.series]).filter(|series| series.key.by_source);
+    let got =
+        sources.filter_map(|own| Some((own.newest.time, own.newest.failure.as_deref()?))).max_by_key(|(time, _)| *time);
+    let got = got.map(|(_, failure)| failure).or(failure);
+    let answers = || [got, failure].into_iter().flatten().filter(|own| got.is_some_and(|got| got.status == own.status));
     let responses: BTreeSet<&String> = reports.iter().filter_map(response).collect();
     let clients: BTreeSet<&String> = reports.iter().map(|report| &series[report.series].client).collect();
     let hosts: BTreeSet<_> = reports.iter().filter_map(|report| series[report.series].key.host.as_ref()).collect();
@@ -80,6 +120,9 @@ fn to_problem(series: &[Series], reports: &[&Report], is_in_series: impl Fn(&str
         others_work_since: None,
         idle: false,
         only_open_connections: false,
+        only_connections_checked: false,
+        hidden_by_retries: None,
+        retried: 0,
         class,
         reason,
         cause,
@@ -88,10 +131,10 @@ fn to_problem(series: &[Series], reports: &[&Report], is_in_series: impl Fn(&str
         symptom,
         connecting,
         scope: if has_requests { "failure" } else { "flow" }.into(),
-        status: failure.and_then(|failure| failure.status),
-        grpc_status: failure.and_then(|failure| failure.grpc_status),
-        response_flag: failure.and_then(|failure| failure.response_flag.clone()),
-        written_by: failure.and_then(|failure| failure.written_by.clone()),
+        status: got.and_then(|failure| failure.status),
+        grpc_status: got.and_then(|failure| failure.grpc_status),
+        response_flag: answers().find_map(|failure| failure.response_flag.clone()),
+        written_by: answers().find_map(|failure| failure.written_by.clone()),
         responses: responses.into_iter().cloned().collect(),
         traffic,
         from: clients.into_iter().take(MAX_EXAMPLES).cloned().collect(),

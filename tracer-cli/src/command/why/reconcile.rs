@@ -4,7 +4,7 @@
 //! own. So reports match by their endpoints, their verdicts and their times. A matched request counts once, with the
 //! verdict of the node that knows more.
 
-use super::series::{ProblemKey, Report, ReportKind, Series};
+use super::series::{NO_ANSWER, ProblemKey, Report, ReportKind, Series};
 use jiff::SignedDuration;
 use std::collections::{BTreeSet, HashMap};
 
@@ -19,6 +19,8 @@ struct Counterpart {
     explained_by: usize,
     /// Whether that verdict also applies to the requests that only one node counted.
     explains_all: bool,
+    /// Whether the verdicts differ, so that only the client, the server and the time connect the two series.
+    is_by_time: bool,
 }
 
 /// Returns the reports with their final verdicts and counts. A request that both nodes reported stays in the source's
@@ -32,32 +34,35 @@ pub(super) fn reconcile(series: &[Series], mut reports: Vec<Report>) -> Vec<Repo
     }
     let counterparts = find_counterparts(series);
     let mut result = Vec::new();
-    for mut source in sources {
-        for &Counterpart { destination, explained_by, explains_all } in &counterparts[source.series] {
-            // One node reports each request only once.
-            let is_other_node = series[destination].key.node != series[source.series].key.node;
-            for other in find_near(&mut destinations[destination], &source) {
-                let both = if is_other_node { source.count.min(other.count) } else { 0 };
-                if both > 0 {
-                    result.push(Report { explained_by, count: both, ..source });
-                    source.count -= both;
-                    other.count -= both;
-                    if other.kind == ReportKind::RepeatedFlows {
-                        // The rest is known to be missing from the source's count.
-                        other.kind = ReportKind::Flow;
+    for by_time in [false, true] {
+        for source in &mut sources {
+            for counterpart in counterparts[source.series].iter().filter(|own| own.is_by_time == by_time) {
+                let Counterpart { destination, explained_by, explains_all, .. } = *counterpart;
+                // One node reports each request only once.
+                let is_other_node = series[destination].key.node != series[source.series].key.node;
+                for other in find_near(&mut destinations[destination], source) {
+                    let both = if is_other_node { source.count.min(other.count) } else { 0 };
+                    if both > 0 {
+                        result.push(Report { explained_by, count: both, ..*source });
+                        source.count -= both;
+                        other.count -= both;
+                        if other.kind == ReportKind::RepeatedFlows {
+                            // The rest is known to be missing from the source's count.
+                            other.kind = ReportKind::Flow;
+                        }
                     }
-                }
-                for report in [&mut source, other] {
-                    if explains_all && report.explained_by == report.series {
-                        report.explained_by = explained_by;
+                    other.route = other.route.or(source.route.filter(|_| explains_all));
+                    for report in [&mut *source, other] {
+                        if (explains_all || report.is_reminder) && report.explained_by == report.series {
+                            report.explained_by = explained_by;
+                        }
                     }
                 }
             }
         }
-        result.push(source);
     }
-    result.extend(destinations.into_iter().flatten());
-    result.retain(|report| report.count > 0 && report.kind != ReportKind::Related);
+    result.extend(sources.into_iter().chain(destinations.into_iter().flatten()));
+    result.retain(|report| (report.count > 0 || report.is_reminder) && report.kind != ReportKind::Related);
     result
 }
 
@@ -80,7 +85,10 @@ fn find_counterparts(series: &[Series]) -> Vec<Vec<Counterpart>> {
         let names = source.server_names.iter().filter(|_| source.key.by_source);
         let same_server = names.filter_map(|name| by_server.get(&**name)).flatten().copied();
         let same_call: BTreeSet<usize> = same_server.filter(|other| is_same_call(source, &series[*other])).collect();
-        let mut found: Vec<_> = same_call.into_iter().filter_map(|other| compare(series, index, other)).collect();
+        let mut found: Vec<_> = same_call
+            .into_iter()
+            .filter_map(|other| compare(series, index, other).or_else(|| join_by_time(series, index, other)))
+            .collect();
         found.sort_by_key(|found| {
             let other = &series[found.destination];
             (!found.explains_all, other.key.problem.reason.is_none(), other.client_ip.is_unspecified())
@@ -92,7 +100,7 @@ fn find_counterparts(series: &[Series]) -> Vec<Vec<Counterpart>> {
 
 /// Returns whether two series about one server can have the same requests. Two reports of a flow without failed
 /// requests are left alone: `ReportMerger` matches them exactly, by their handshake.
-fn is_same_call(source: &Series, destination: &Series) -> bool {
+pub(super) fn is_same_call(source: &Series, destination: &Series) -> bool {
     let client = destination.client_ip;
     (source.key.has_failure || destination.key.has_failure)
         && (client.is_unspecified() || client == source.client_ip)
@@ -104,12 +112,12 @@ fn is_same_call(source: &Series, destination: &Series) -> bool {
 
 /// Compares the verdicts of two series. Returns `None` if they cannot describe the same request.
 fn compare(series: &[Series], source: usize, destination: usize) -> Option<Counterpart> {
-    let found = |explained_by, explains_all| Some(Counterpart { destination, explained_by, explains_all });
+    let found =
+        |explained_by, explains_all| Some(Counterpart { destination, explained_by, explains_all, is_by_time: false });
     let [client_side, server_side] = [source, destination].map(|index| &series[index]);
     let (ours, theirs) = (&client_side.key.problem, &server_side.key.problem);
     let more_detailed = if rank_details(server_side) > rank_details(client_side) { destination } else { source };
-    let status = |series: &Series| series.newest.failure.as_ref().map(|failure| (failure.status, failure.grpc_status));
-    let is_same_status = status(client_side) == status(server_side);
+    let is_same_status = client_side.statuses() == server_side.statuses();
     if theirs.symptom.is_some() {
         let failure = client_side.newest.failure.as_ref();
         let is_local = failure.is_some_and(|failure| failure.written_by.as_deref() == Some("source-proxy"));
@@ -134,6 +142,20 @@ fn compare(series: &[Series], source: usize, destination: usize) -> Option<Count
         }
         _ => None,
     }
+}
+
+/// Joins two rejections with different verdicts, if the server's node names the client. The client's node decides, unless
+/// it saw only that no answer came.
+fn join_by_time(series: &[Series], source: usize, destination: usize) -> Option<Counterpart> {
+    let [client_side, server_side] = [source, destination].map(|index| &series[index]);
+    let (ours, theirs) = (&client_side.key.problem, &server_side.key.problem);
+    let can_be_same = ours.class == "rejected"
+        && theirs.class == "rejected"
+        && client_side.was_forwarded()
+        && !server_side.client_ip.is_unspecified();
+    let knows_less = ours.reason.as_deref() == Some(NO_ANSWER) && theirs.reason.is_some();
+    let explained_by = if knows_less { destination } else { source };
+    can_be_same.then_some(Counterpart { destination, explained_by, explains_all: false, is_by_time: true })
 }
 
 fn has_candidate(problem: &ProblemKey, wanted: &str) -> bool {

@@ -3,7 +3,7 @@
 //!
 //! A series keeps the names and the texts, so each record needs only a small `Report`.
 
-use super::call::ObservedCall;
+use super::call::{FlowOrder, ObservedCall};
 use crate::command::text::describe_response;
 use crate::records::RecordEndpoint;
 use jiff::Timestamp;
@@ -14,6 +14,14 @@ use tracer_istio::net::Name;
 
 /// The number of recent flows that a series keeps as possible examples.
 const MAX_NEWEST: usize = 4;
+/// The port to which a pod redirects all connections for its sidecar.
+const INBOUND_PORT: u16 = 15006;
+/// The reasons for which a request waits or breaks off. The client's proxy does not repeat it, and the client's node may
+/// miss it.
+const NEVER_RETRIED: [&str; 4] = [NO_ANSWER, "answer-cut", "packets-lost", "connection-state-lost"];
+pub(super) const NO_ANSWER: &str = "no-answer";
+/// Envoy's flags for a request that it answered without a try to reach the server.
+const NOT_FORWARDED: [&str; 8] = ["UO", "UH", "NR", "NC", "FI", "RL", "DF", "DPE"];
 
 #[derive(Debug, Default)]
 pub(super) struct SeriesTable {
@@ -33,6 +41,11 @@ pub(super) struct Series {
     pub(super) server_pod: Option<Name>,
     /// The port of that pod. `None` if the client called a Service, whose port can differ.
     pub(super) pod_port: Option<u16>,
+    pub(super) has_sidecar_client: bool,
+    /// Whether the client's proxy may have repeated such a request, so that it did not fail for the client.
+    pub(super) can_be_retried: bool,
+    /// Whether a record shows that the calls use HTTP.
+    pub(super) is_http: bool,
     pub(super) newest: RecordTexts,
     /// Time and id of the latest flows, the newest first. Keeping one flow is not enough, because a later record can
     /// change the flow's verdict and so move the flow out of the series.
@@ -93,8 +106,17 @@ pub(super) struct Report {
     pub(super) series: usize,
     /// The index of the series whose verdict and texts apply. It differs from `series` if the other node knows more.
     pub(super) explained_by: usize,
+    /// The index of the call in `ClientRoutes`, if the client's node has reported it.
+    pub(super) route: Option<usize>,
     pub(super) kind: ReportKind,
     pub(super) call: ObservedCall,
+    pub(super) order: Option<FlowOrder>,
+    /// Whether these are tries that the client's proxy has repeated.
+    pub(super) is_retried: bool,
+    /// Whether the other node has reported a problem for the same connection.
+    pub(super) is_confirmed: bool,
+    /// Whether the record only states that a failure goes on. An earlier record has counted its requests.
+    pub(super) is_reminder: bool,
     pub(super) since: Timestamp,
     pub(super) time: Timestamp,
     pub(super) count: u64,
@@ -111,7 +133,7 @@ pub(super) enum ReportKind {
 
 impl SeriesTable {
     /// Adds a record to its series.
-    pub(super) fn add(&mut self, record: &Record, kind: ReportKind) -> Report {
+    pub(super) fn add(&mut self, record: &Record, kind: ReportKind, route: Option<usize>) -> Report {
         let index = *self.indexes.entry(SeriesKey::new(record)).or_insert_with_key(|key| {
             self.series.push(Series::new(key.clone(), record));
             self.series.len() - 1
@@ -128,7 +150,20 @@ impl SeriesTable {
         }
         let since = record.repeated.as_ref().map_or(record.time, |repeated| repeated.since);
         let (call, count) = (record.into(), record.flow_count());
-        Report { series: index, explained_by: index, kind, call, since, time: record.time, count }
+        Report {
+            series: index,
+            explained_by: index,
+            route,
+            kind,
+            call,
+            order: FlowOrder::of(&record.id),
+            is_retried: false,
+            is_confirmed: false,
+            is_reminder: count == 0,
+            since,
+            time: record.time,
+            count,
+        }
     }
 }
 
@@ -141,16 +176,41 @@ impl Series {
         let workloads = workloads.into_iter().flatten().map(|(namespace, name)| format!("{namespace}/{name}"));
         let gateway = record.gateway.as_ref().filter(|_| record.client.mesh != "gateway").map(|own| own.full_name());
         let client = record.client.namespace.as_ref().zip(record.client.workload.as_ref());
+        let has_error = record.failure.as_ref().is_some_and(|own| own.status >= Some(400) || own.grpc_status.is_some());
         Self {
+            has_sidecar_client: record.client.mesh == "sidecar",
+            can_be_retried: (has_error
+                || record.outcome == "refused"
+                || record.class == "rejected" && !record.is_failure())
+                && record.reason.as_deref().is_none_or(|reason| !NEVER_RETRIED.contains(&reason)),
+            is_http: is_http(record),
             client: client.map_or_else(|| key.from.clone(), |(namespace, name)| format!("{namespace}/{name}")),
             key,
             client_ip: record.client.ip,
             server_names: workloads.chain(service.clone()).chain(gateway).chain([ip.to_string()]).collect(),
             server_pod: pod.as_ref().or(failed.map(|server| &server.pod)).cloned(),
-            pod_port: pod.is_some().then_some(*port),
+            pod_port: (pod.is_some() && !has_unknown_port(record)).then_some(*port),
             newest: RecordTexts::new(record),
             examples: Vec::new(),
         }
+    }
+
+    /// Returns the HTTP status and gRPC's status of the newest failure.
+    pub(super) fn statuses(&self) -> Option<(Option<u16>, Option<u8>)> {
+        self.newest.failure.as_ref().map(|failure| (failure.status, failure.grpc_status))
+    }
+
+    /// Returns whether the client's proxy may have tried to send the requests to the server.
+    pub(super) fn was_forwarded(&self) -> bool {
+        let flag = self.newest.failure.as_ref().and_then(|failure| failure.response_flag.as_deref());
+        flag.is_none_or(|flag| !NOT_FORWARDED.contains(&flag))
+    }
+
+    /// Returns whether the server's node could not judge these connections of a sidecar, and saw no failure on them.
+    pub(super) fn is_open_at_proxy(&self) -> bool {
+        let SeriesKey { problem, by_source, has_failure, .. } = &self.key;
+        let is_open = problem.class == "undetermined" && problem.symptom.is_none() && !has_failure;
+        is_open && !by_source && self.has_sidecar_client
     }
 
     /// Returns whether the series has the path through a gateway, which only the gateway's node knows.
@@ -167,7 +227,7 @@ impl SeriesKey {
         Self {
             problem: ProblemKey::new(record),
             from,
-            to,
+            to: without_unknown_port(record, to),
             failed_pod: failed.map(|server| format!("{}/{}", server.namespace, server.pod)),
             host: record.gateway.as_ref().and_then(|gateway| gateway.host.clone()),
             node: record.node.clone(),
@@ -192,7 +252,7 @@ impl ProblemKey {
             symptom: record.symptom.as_ref().map(|symptom| symptom.code.clone()),
             connecting: record.outcome == "still-connecting",
             traffic: record.traffic.clone(),
-            to: describe_destination(&record.server),
+            to: without_unknown_port(record, describe_destination(&record.server)),
             gateway_route: record.gateway.as_ref().map(|own| (own.ended_by.clone(), own.backends.clone())),
         }
     }
@@ -216,5 +276,24 @@ fn describe_destination(server: &Server) -> String {
     match (&server.namespace, &server.workload, &server.pod) {
         (Some(namespace), Some(workload), Some(_)) => format!("{namespace}/{workload}:{}", server.port),
         _ => RecordEndpoint::from(server).short_name(),
+    }
+}
+
+/// Returns whether a record shows that its node reads the answers as HTTP.
+pub(super) fn is_http(record: &Record) -> bool {
+    record.scope == "first-request"
+        || record.first_bytes.as_ref().is_some_and(|payload| payload.send.starts_with("http"))
+        || record.failure.as_ref().is_some_and(|failure| failure.status.is_some() || failure.grpc_status.is_some())
+}
+
+/// Returns whether the server's node saw only the port of the server's sidecar.
+fn has_unknown_port(record: &Record) -> bool {
+    record.reporter == "destination" && record.server.mesh == "sidecar" && record.server.port == INBOUND_PORT
+}
+
+fn without_unknown_port(record: &Record, destination: String) -> String {
+    match destination.rsplit_once(':') {
+        Some((name, _)) if has_unknown_port(record) => format!("{name}:?"),
+        _ => destination,
     }
 }

@@ -3,7 +3,7 @@
 //! Silence alone proves nothing: the client may have given up, or wait before its next try. So a problem is over only
 //! if each of its calls has worked afterwards. `docs/failures.md` has the rules, and `page/www/state.js` follows them.
 
-use super::call::ObservedCall;
+use super::call::{FlowOrder, ObservedCall};
 use super::reconcile::MAX_DISTANCE;
 use super::series::{Report, ReportKind};
 use jiff::{SignedDuration, Timestamp};
@@ -13,7 +13,7 @@ use tracer_api::{Problem, ProblemState};
 use tracer_istio::verdict::{Cause, Origin, Reason, ReasonTrait};
 
 /// The time by which the record of a failure may follow the failure itself.
-const REPORT_DELAY: SignedDuration = SignedDuration::from_secs(10);
+pub(super) const REPORT_DELAY: SignedDuration = SignedDuration::from_secs(10);
 /// The shortest silence that ends a problem if no call has worked since, or if it has too few failures for an interval.
 /// Prometheus scrapes once a minute by default.
 const MIN_SILENCE: SignedDuration = SignedDuration::from_secs(70);
@@ -22,11 +22,21 @@ const MAX_SILENCE: SignedDuration = SignedDuration::from_mins(11);
 /// The number of failures from which they have an interval, and are no accident of load balancing.
 const MIN_SERIES: usize = 3;
 
+/// A flow whose first request succeeded. Without HTTP, a flow that got through.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Success {
+    pub(super) call: ObservedCall,
+    pub(super) time: Timestamp,
+    pub(super) order: Option<FlowOrder>,
+}
+
 /// The times of the successful flows, on the routes that have a problem.
 #[derive(Debug, Default)]
 pub(super) struct Successes {
     /// The sorted times of each call. A flow is listed under its own call, and under the less exact forms of that call.
     times: HashMap<ObservedCall, Vec<Timestamp>>,
+    /// The newest flow of each call in `times`.
+    newest: HashMap<ObservedCall, Success>,
     /// The sorted times at which a pair of pods worked for the first time, by the keys of `without_pods`.
     first_times: HashMap<ObservedCall, Vec<Timestamp>>,
 }
@@ -46,16 +56,19 @@ struct FailedCall<'r> {
 }
 
 impl Successes {
-    pub(super) fn new(reports: &[Report], flows: impl Iterator<Item = (ObservedCall, Timestamp)>) -> Self {
+    pub(super) fn new(reports: &[Report], flows: impl Iterator<Item = Success>) -> Self {
         let routes: HashSet<u64> = reports.iter().map(|report| report.call.route).collect();
         let mut successes = Self::default();
-        for (call, time) in flows.filter(|(call, _)| routes.contains(&call.route)) {
+        for success @ Success { call, time, .. } in flows.filter(|success| routes.contains(&success.call.route)) {
             let any_payload = ObservedCall { payload: None, ..call };
-            for form in [call, any_payload, ObservedCall { by_source: false, ..any_payload }] {
+            let forms = [call, any_payload, ObservedCall { by_source: false, ..any_payload }];
+            // A gateway can end a call before it has seen a host.
+            let without_host = forms.map(|form| form.host.map(|_| ObservedCall { host: None, ..form }));
+            for form in forms.into_iter().chain(without_host.into_iter().flatten()) {
                 successes.times.entry(form).or_default().push(time);
-                // A gateway can end a call before it has seen a host.
-                if form.host.is_some() {
-                    successes.times.entry(ObservedCall { host: None, ..form }).or_default().push(time);
+                let newest = successes.newest.entry(form).or_insert(success);
+                if newest.time < time {
+                    *newest = success;
                 }
             }
         }
@@ -96,7 +109,13 @@ pub(super) fn judge_by_records(problem: &mut Problem, reports: &[&Report], succe
     let any_server = origin != Origin::Runtime || has_trait(problem, ReasonTrait::DepartedPod);
     let (mut recoveries, mut open, mut is_failing) = (Vec::new(), Vec::<&Report>::new(), false);
     let mut only_open_connections = origin == Origin::Configuration;
-    let depends_on_request = problem.gateway.as_ref().is_some_and(|gateway| gateway.depends_on_request);
+    // Where a gateway ends TLS, a flow shows only that the handshake works.
+    let is_before_request =
+        matches!(reason_of(problem), Some(Reason::GatewayHandshakeFailed | Reason::GatewayNotListening));
+    let depends_on_request = problem
+        .gateway
+        .as_ref()
+        .is_some_and(|gateway| gateway.depends_on_request || gateway.unreadable && !is_before_request);
     let mut other_recoveries = Vec::new();
     for failed in group_by_call(reports, origin) {
         let recovery = failed.find_recovery(successes, any_server, now);
@@ -183,6 +202,7 @@ pub(super) fn sort_problems(problems: &mut [Problem]) {
         let is_passing = has_changed_facts(problem)
             || reason_of(problem).is_none_or(|reason| reason.has_trait(ReasonTrait::Passing));
         let urgency = match problem.state {
+            ProblemState::Failing if problem.is_hidden_by_retries() => 4,
             ProblemState::Failing if problem.idle => 2,
             ProblemState::Failing | ProblemState::Ongoing if can_be_repaired => 0,
             ProblemState::Failing if !is_passing && class == "rejected" => 1,
@@ -245,10 +265,15 @@ impl FailedCall<'_> {
         if first_success > last && !was_kept_open {
             return Some(Recovery { since: first_success, is_clear_cut: true });
         }
-        // The verdict on a failure can take longer than that on the next, successful try.
+        // The verdict on a rejected flow can take longer than that on the next, successful one.
+        let precedes = |report: &Report, success: &Success| {
+            let began_before = success.order.zip(report.order).is_some_and(|(own, other)| own.is_after(other));
+            report.time < success.time || report.kind == ReportKind::Flow && began_before
+        };
+        let newest = successes.newest.get(call).filter(|_| has_ceased);
+        newest.filter(|success| reports.iter().all(|report| precedes(report, success)))?;
+        let since = successes.find_after(*call, last).unwrap_or(last);
         let near_end = last.checked_sub(MAX_DISTANCE).unwrap_or(last).max(first);
-        let success = successes.find_after(*call, last).or_else(|| successes.find_after(*call, near_end));
-        let since = success.filter(|_| has_ceased)?.max(last);
         Some(Recovery { since, is_clear_cut: first_success > last || (first_success > near_end && near_end > first) })
     }
 

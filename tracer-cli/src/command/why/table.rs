@@ -47,8 +47,8 @@ pub(super) fn describe_verdict(problem: &Problem) -> String {
     if *connecting {
         return "no answer to its SYN yet".to_owned();
     }
-    if reason.is_none() && candidates.is_empty() && symptom.is_none() {
-        return "unknown reason".to_owned();
+    if reason.is_none() && candidates.is_empty() {
+        return symptom.as_deref().unwrap_or("unknown reason").to_owned();
     }
     let candidates = candidates.iter().map(|candidate| &candidate.reason);
     describe_reason(reason.as_ref(), cause.as_ref(), candidates, symptom.as_ref())
@@ -62,6 +62,7 @@ pub(super) fn is_merely_silent(problem: &Problem) -> bool {
 fn to_cells(number: usize, problem: &Problem, format: &dyn Fn(Timestamp) -> String) -> [String; 7] {
     let state = match (problem.state, problem.works_since) {
         (ProblemState::Failing, _) if problem.idle => "failing, idle".to_owned(),
+        (ProblemState::Failing, _) if problem.is_hidden_by_retries() => "retried".to_owned(),
         (ProblemState::Failing, _) => "failing".to_owned(),
         (ProblemState::Ongoing, _) => "ongoing".to_owned(),
         (ProblemState::Fixed, Some(time)) => format!("fixed {}", format(time)),

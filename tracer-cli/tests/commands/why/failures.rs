@@ -11,7 +11,7 @@ const RACE: Flow = Flow { second: 10, reason: Some("keep-alive-race"), cause: No
 const PATCH: &str = "kubectl create -f - <<'EOF'\nkind: DestinationRule\nEOF";
 
 /// Returns a record of `count` requests that got a `503 UC`, after `change` has modified it.
-fn failure(flow: &Flow, count: u64, change: impl FnOnce(&mut Value)) -> String {
+pub(super) fn failure(flow: &Flow, count: u64, change: impl FnOnce(&mut Value)) -> String {
     let mut value: Value = serde_json::from_str(&record(flow)).unwrap();
     value["scope"] = json!("failure");
     value["failure"] = json!({"status": 503, "written_by": "destination-proxy", "response_flag": "UC"});
@@ -28,7 +28,7 @@ fn add_patch(value: &mut Value) {
     value["failure"]["fix"] = json!({"patch": "kind: DestinationRule\n", "patched": null, "commands": [PATCH]});
 }
 
-fn call_service(value: &mut Value) {
+pub(super) fn call_service(value: &mut Value) {
     value["server"] = json!({"ip": "10.96.0.9", "port": 80, "namespace": "shop", "pod": null, "pod_unknown": "service",
                              "workload": null, "workload_kind": null, "service": "shop/web", "mesh": "unknown"});
 }
@@ -42,13 +42,13 @@ fn leave_open(value: &mut Value) {
 }
 
 /// Makes the record that of the server's node, which does not know the client.
-fn report_by_server(value: &mut Value) {
+pub(super) fn report_by_server(value: &mut Value) {
     (value["node"], value["id"], value["reporter"]) = (json!("n2"), json!("n2-1-1"), json!("destination"));
     value["client"] = json!({"ip": "0.0.0.0", "port": 0, "namespace": null, "pod": null, "workload": null,
                              "workload_kind": null, "mesh": "unknown"});
 }
 
-fn ask(lines: &[String], subject: &str) -> Value {
+pub(super) fn ask(lines: &[String], subject: &str) -> Value {
     answer(&why(journal(lines).path(), &[subject, "-o", "json"]))
 }
 
@@ -114,10 +114,10 @@ fn finds_the_pod_behind_a_service() {
 fn lets_the_node_of_the_server_explain_the_failures_of_a_client() {
     let lines = [failure(&RACE, 5, leave_open), failure(&Flow { second: 12, ..RACE }, 8, report_by_server)];
     let of_client = ask(&lines, "shop/cart");
-    assert_eq!(problems(&of_client), ["rejected keep-alive-race shop/web:8080 5"], "other clients had the rest");
+    assert_eq!(problems(&of_client), ["rejected keep-alive-race svc/shop/web:80 5"], "other clients had the rest");
     assert_eq!(of_client["troubles"][0]["explanation"], "The case of second 12.");
     let of_server = ask(&lines, "shop/web");
-    assert_eq!(problems(&of_server), ["rejected keep-alive-race shop/web:8080 8"]);
+    assert_eq!(problems(&of_server), ["rejected keep-alive-race svc/shop/web:80 8"]);
     let examples = &of_server["troubles"][0]["examples"];
     assert_eq!((&examples[0]["from"], &examples[1]["from"]), (&json!("shop/cart-0"), &json!("unknown client")));
 }

@@ -1,0 +1,87 @@
+//! Judges the reports that only the server's node has made.
+//!
+//! A client's sidecar opens connections of its own and repeats requests, so the server's node sees tries, not requests.
+//! If the client's node was watching, it decides which requests failed.
+
+use super::reconcile::{MAX_DISTANCE, is_same_call};
+use super::routes::ClientRoutes;
+use super::series::{Report, Series};
+use super::state::REPORT_DELAY;
+use super::subject::Subject;
+use jiff::Timestamp;
+use std::collections::HashMap;
+
+/// What the source shows of the clients' nodes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ClientWatch<'s> {
+    pub(super) subject: &'s Subject,
+    /// The time from which the nodes that were read have reported every failed request. `None` if some may be missing.
+    pub(super) complete_since: Option<Timestamp>,
+    /// Whether every node of the cluster was read.
+    pub(super) has_all_nodes: bool,
+    /// The end of the time that the records cover.
+    pub(super) now: Timestamp,
+}
+
+impl ClientWatch<'_> {
+    /// Returns whether the search has found all records of the series' client, although it may have found none.
+    fn covers_client(&self, series: &Series) -> bool {
+        self.has_all_nodes && (self.subject.includes(&series.client) || self.subject.includes(&series.key.from))
+    }
+}
+
+/// Gives the destinations' reports the route of their client, and marks the tries that the client's proxy has repeated.
+/// Removes the undetermined connections of a proxy whose own node has judged the calls on them.
+pub(super) fn judge_tries(
+    series: &[Series],
+    routes: &ClientRoutes,
+    watch: &ClientWatch<'_>,
+    reports: &mut Vec<Report>,
+) {
+    reports.retain(|report| {
+        let own = &series[report.series];
+        !(own.is_open_at_proxy() && (routes.has_any(own) || watch.complete_since.is_some() && watch.covers_client(own)))
+    });
+    let mut failed: HashMap<_, Vec<Report>> = HashMap::new();
+    let mut first_times: HashMap<usize, Timestamp> = HashMap::new();
+    for report in &*reports {
+        let own = &series[report.series];
+        if own.key.by_source && own.key.has_failure {
+            failed.entry(own.client_ip).or_default().push(*report);
+        }
+        first_times.entry(report.series).and_modify(|first| *first = report.time.min(*first)).or_insert(report.time);
+    }
+    failed.values_mut().for_each(|reports| reports.sort_by_key(|report| report.time));
+    for report in reports.iter_mut().filter(|report| !series[report.series].key.by_source) {
+        let own = &series[report.series];
+        report.route = report.route.or_else(|| routes.find(own));
+        let is_complete = watch.complete_since.is_some_and(|since| since <= report.since);
+        if report.is_confirmed || !(is_complete && own.has_sidecar_client && own.can_be_retried) {
+            continue;
+        }
+        let of_client = failed.get(&own.client_ip).map_or(&[][..], Vec::as_slice);
+        let first = of_client.partition_point(|other| report.since.duration_since(other.time) > MAX_DISTANCE);
+        let is_near = |other: &&Report| other.since.duration_since(report.time) <= MAX_DISTANCE;
+        let mut near = of_client[first..].iter().take_while(is_near);
+        if let Some(request) = near.clone().find(|other| is_try_of(own, &series[other.series])) {
+            (report.is_retried, report.explained_by, report.route) = (true, request.explained_by, request.route);
+            continue;
+        }
+        let is_watched = report.route.map_or_else(|| watch.covers_client(own), |route| routes.get(route).is_http);
+        // The client's node may still be judging the first of these requests.
+        let is_settled = watch.now.duration_since(first_times[&report.series]) >= REPORT_DELAY;
+        // A route can lead from another Service to this server.
+        let may_be_seen = near.any(|other| series[other.series].statuses() == own.statuses());
+        report.is_retried = is_watched && is_settled && !may_be_seen;
+    }
+}
+
+/// Returns whether the failures at a server can be earlier tries of the requests that failed at its client.
+fn is_try_of(destination: &Series, source: &Series) -> bool {
+    let (tries, requests) = (&destination.key.problem, &source.key.problem);
+    let is_alike = match &tries.symptom {
+        Some(_) => tries.symptom == requests.symptom,
+        None => tries.class == requests.class && source.was_forwarded(),
+    };
+    is_alike && !source.server_names.is_disjoint(&destination.server_names) && is_same_call(source, destination)
+}

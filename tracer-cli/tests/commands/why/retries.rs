@@ -1,0 +1,122 @@
+//! Tests how `why` joins the records of the client's node and of the server's node, and what it takes for a success.
+
+use super::failures::{ask, call_service, failure, report_by_server};
+use super::flow_records::*;
+use serde_json::{Value, json};
+
+const APP_ERROR: Flow = Flow { class: "undetermined", reason: None, symptom: true, second: 10, ..ROUTED };
+const HANDSHAKE: Flow = Flow { reason: Some("mesh-handshake-failed"), cause: None, second: 10, ..REJECTED };
+
+fn changed(flow: &Flow, change: impl FnOnce(&mut Value)) -> String {
+    let mut value: Value = serde_json::from_str(&record(flow)).unwrap();
+    change(&mut value);
+    value.to_string()
+}
+
+/// Makes the record that of the server's node, which knows the client.
+fn at_server(value: &mut Value) {
+    let id = value["id"].as_str().unwrap_or_default().replace("n1", "n2");
+    (value["node"], value["id"], value["reporter"]) = (json!("n2"), json!(id), json!("destination"));
+}
+
+/// Returns records of other pods, which show that both nodes were watched from second 0 to second 100.
+fn watched() -> Vec<String> {
+    let other = |second| Flow { client: "other/a-0", server: "other/b-0", second, id: 900 + second, ..ROUTED };
+    [0, 100].into_iter().flat_map(|second| [record(&other(second)), changed(&other(second), at_server)]).collect()
+}
+
+fn ask_watched(lines: &[String]) -> Value {
+    ask(&[lines, &watched()].concat(), "shop/cart")
+}
+
+fn candidates(classes: [&str; 2]) -> Value {
+    let reason = |class| if class == "rejected" { "authorization-denied" } else { "service-vip" };
+    json!(classes.map(|class| json!({"class": class, "reason": reason(class), "cause": null})))
+}
+
+#[test]
+fn a_flow_whose_candidates_all_work_is_no_problem() {
+    for (classes, outcome, count) in [
+        (["mesh-routed", "opaque-tcp"], "established", 0),
+        (["mesh-routed", "opaque-tcp"], "still-connecting", 1),
+        (["mesh-routed", "rejected"], "established", 1),
+    ] {
+        let open = Flow { class: "undetermined", reason: None, outcome, ..ROUTED };
+        let line = changed(&open, |value| value["candidates"] = candidates(classes));
+        assert_eq!(problems(&ask(&[line], "shop/web")).len(), count, "{classes:?}, {outcome}");
+    }
+}
+
+#[test]
+fn the_node_of_the_client_judges_the_connections_of_its_proxy() {
+    let pooled = changed(&Flow { class: "undetermined", reason: None, id: 2, ..ROUTED }, |value| {
+        at_server(value);
+        (value["candidates"], value["server"]["port"]) = (candidates(["mesh-routed", "rejected"]), json!(15006));
+    });
+    assert_eq!(problems(&ask_watched(std::slice::from_ref(&pooled))), ["undetermined - shop/web:? 1"]);
+    assert_eq!(problems(&ask_watched(&[changed(&ROUTED, call_service), pooled])), [""; 0]);
+}
+
+#[test]
+fn shows_errors_that_retries_hid_as_that() {
+    let lines = [changed(&ROUTED, call_service), failure(&APP_ERROR, 20, at_server)];
+    let answer = ask_watched(&lines);
+    assert_eq!(problems(&answer), ["mesh-routed host-balanced svc/shop/web:80 20"]);
+    assert_eq!((&answer["failed_requests"], &answer["troubles"][0]["hidden_by_retries"]), (&json!(0), &json!(true)));
+    let text = stdout(&why(journal(&[&lines[..], &watched()].concat()).path(), &["shop/cart"]));
+    assert!(
+        text.starts_with("shop/cart: retries hid 20 errors from the clients\n") && text.contains("20 tries"),
+        "{text}"
+    );
+}
+
+#[test]
+fn claims_no_retry_unless_the_client_was_watched() {
+    let (flow, errors) = (changed(&ROUTED, call_service), failure(&APP_ERROR, 20, at_server));
+    let over_tcp = changed(&ROUTED, |value| value["scope"] = json!("connection"));
+    let stalled = failure(&Flow { reason: Some("packets-lost"), ..HANDSHAKE }, 20, at_server);
+    for lines in [
+        vec![errors.clone()],
+        vec![over_tcp, errors.clone()],
+        vec![flow.clone(), errors, lost(11, 1, 0)],
+        vec![flow.clone(), failure(&APP_ERROR, 20, report_by_server)],
+        vec![flow, stalled],
+    ] {
+        let answer = ask(&[lines, watched()].concat(), "shop/web");
+        assert!(answer["failed_requests"] == 20 && answer["troubles"][0]["hidden_by_retries"] != true, "{answer:#}");
+    }
+}
+
+#[test]
+fn counts_the_tries_of_a_failed_request_once() {
+    let tries = (0..9).map(|id| changed(&Flow { id: 10 + id, ..HANDSHAKE }, at_server));
+    let answer = ask_watched(&tries.chain([failure(&HANDSHAKE, 3, call_service)]).collect::<Vec<_>>());
+    assert_eq!(problems(&answer), ["rejected mesh-handshake-failed svc/shop/web:80 3"]);
+    assert_eq!(answer["troubles"][0]["retried"], 6);
+}
+
+#[test]
+fn a_missing_answer_gives_way_to_the_reason_that_the_other_node_knows() {
+    let with = |reason| Flow { reason: Some(reason), ..HANDSHAKE };
+    for (at_client, at_other, wanted) in
+        [("route-timeout", "no-answer", "route-timeout"), ("no-answer", "packets-lost", "packets-lost")]
+    {
+        let answer = ask_watched(&[failure(&with(at_client), 3, call_service), failure(&with(at_other), 3, at_server)]);
+        assert_eq!(problems(&answer), [format!("rejected {wanted} svc/shop/web:80 3")]);
+    }
+}
+
+#[test]
+fn works_again_only_after_a_request_that_succeeded() {
+    let failed = |second| record(&Flow { second, id: second, ..REJECTED });
+    let works_again = |success: String| {
+        let answer = ask_watched(&[failed(2), failed(4), failed(6), success]);
+        !answer["troubles"][0]["works_since"].is_null()
+    };
+    let later = Flow { second: 8, id: 8, ..ROUTED };
+    assert!(works_again(record(&later)));
+    let evidence = json!([{"kind": "no-success", "leg": "app", "says": "the first answer was an error"}]);
+    assert!(!works_again(changed(&later, |value| value["evidence"] = evidence)));
+    assert!(!works_again(record(&Flow { second: 5, id: 5, ..ROUTED })), "the last request failed");
+    assert!(works_again(record(&Flow { second: 5, id: 7, ..ROUTED })), "the verdict on the last failure was slower");
+}

@@ -1,0 +1,48 @@
+//! Grades `why` on the tapes of `testing/failures/scenarios.yaml`, which were recorded on a real Istio. The grader is the
+//! one that judges the scenarios on a cluster.
+
+use super::flow_records::{answer, command};
+use std::fs::{self, File};
+use std::path::Path;
+use tracer_failure_tests::client_log::{CLIENT_OUTPUT, ClientLog};
+use tracer_failure_tests::grade::grade;
+use tracer_failure_tests::scenario::{Scenario, read_scenarios};
+
+/// Returns the faults in the scenarios for which `has_tapes` is true.
+fn find_faults(placement: &str, tapes: &[&str], has_tapes: fn(&Scenario, &Path) -> bool) -> Vec<String> {
+    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/data/failures").join(placement);
+    let scenarios = read_scenarios(&[]).unwrap_or_else(|error| panic!("{error:#}"));
+    let recorded: Vec<_> = scenarios.iter().filter(|own| has_tapes(own, &data.join(&own.name))).collect();
+    assert!(recorded.len() >= 39, "only {} scenarios have tapes", recorded.len());
+    let find_fault = |scenario: &Scenario| {
+        let folder = data.join(&scenario.name);
+        let Ok(output) = fs::read_to_string(folder.join(CLIENT_OUTPUT)) else { return Some("no tapes".to_owned()) };
+        let text = File::open(folder.join(tapes[0])).and_then(zstd::decode_all).unwrap_or_default();
+        let text = String::from_utf8_lossy(&text);
+        let start = format!("{}-run", scenario.name);
+        let namespace = text.split('"').find(|word| word.strip_prefix(&start).is_some_and(|rest| rest.len() == 5));
+        let Some(namespace) = namespace else { return Some("the tape lacks its namespace".to_owned()) };
+        let ask = |subject: &str| {
+            let mut why = command(&[&scenario.full_name(subject, namespace), "-o", "json"]);
+            for tape in tapes {
+                why.arg("--tape").arg(folder.join(tape));
+            }
+            Ok(answer(&why.output()?))
+        };
+        Some(ClientLog::parse(&output).and_then(|log| grade(scenario, &log, ask)).err()?.to_string())
+    };
+    recorded.into_iter().filter_map(|own| Some(format!("{}: {}", own.name, find_fault(own)?))).collect()
+}
+
+#[test]
+fn tells_the_truth_about_each_scenario_on_two_nodes() {
+    // Only some machines can limit the memory of a pod.
+    let faults = find_faults("two-nodes", &["client-node.tape", "server-node.tape"], |own, _| !own.has_memory_limit());
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+#[test]
+fn tells_the_truth_about_the_scenarios_on_one_node() {
+    let faults = find_faults("one-node", &["node.tape"], |_, folder| folder.exists());
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
