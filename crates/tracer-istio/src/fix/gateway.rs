@@ -132,7 +132,7 @@ impl<'a> Editor<'_, 'a> {
         let instruction = format!("Add {} to `spec.exportTo` of DestinationRule {key}", self.passage.pod.namespace);
         let users = self.find_users(&host, |own| own.destinations().any(|to| to.subset.is_some()));
         self.finish(Fact::DestinationRule(rule), instruction, &users, |own, to| {
-            to.subset.is_some() && self.leads_to(own, to, &host)
+            to.is_some_and(|to| to.subset.is_some() && self.leads_to(own, to, &host))
         })
     }
 
@@ -171,7 +171,7 @@ impl<'a> Editor<'_, 'a> {
             Fact::ReferenceGrant(ReferenceGrant { key, from: from_kind, to }),
             instruction,
             &users,
-            |own, to| self.leads_to(own, to, host),
+            |own, to| to.is_some_and(|to| self.leads_to(own, to, host)),
         )
     }
 
@@ -207,7 +207,7 @@ impl<'a> Editor<'_, 'a> {
         let (old, new) = changed.first()?;
         let instruction = format!("Replace port {old} of {} by {new} in {}", service.display_name(), self.routes);
         self.finish(fact, instruction, &[self.routes], |own, to| {
-            self.leads_to(own, to, host) && to.port.and_then(correct).is_some()
+            to.is_some_and(|to| self.leads_to(own, to, host) && to.port.and_then(correct).is_some())
         })
     }
 
@@ -230,13 +230,14 @@ impl<'a> Editor<'_, 'a> {
         }
     }
 
-    /// Lists what the change publishes: the routes of `concerned` with a destination that `is_opened`.
+    /// Lists what the change publishes: the routes of `concerned` with a destination that `is_opened`. A route that
+    /// answers by itself, such as a redirect, has the destination `None`.
     fn finish(
         &self,
         fact: Fact,
         instruction: String,
         concerned: &[&HostRoutes],
-        is_opened: impl Fn(&HostRoutes, &RouteDestination) -> bool,
+        is_opened: impl Fn(&HostRoutes, Option<&RouteDestination>) -> bool,
     ) -> Option<GatewayEdit> {
         let (index, asked) = (self.context.index, self.find_host()?);
         let (mut published, mut hosts, mut count) = (BTreeSet::new(), BTreeSet::new(), 0);
@@ -256,7 +257,10 @@ impl<'a> Editor<'_, 'a> {
                 if is_subset_of(one, other) { Some(one) } else { is_subset_of(other, one).then_some(other) }
             };
             let own_hosts: BTreeSet<String> = pairs.filter_map(narrow).map(str::to_ascii_lowercase).collect();
-            let opens = |destinations: &[RouteDestination]| destinations.iter().any(|to| is_opened(routes, to));
+            let opens = |destinations: &[RouteDestination]| match destinations {
+                [] => is_opened(routes, None),
+                _ => destinations.iter().any(|to| is_opened(routes, Some(to))),
+            };
             let http = routes.http.iter().filter(|route| opens(&route.route)).flat_map(|route| {
                 route.matches.iter().map(describe_path).chain(route.matches.is_empty().then(|| "/*".to_owned()))
             });

@@ -52,6 +52,8 @@ fn has_no_patch_that_publishes_more_than_the_call() {
     let any = || gateway(&HTTP.replace("shop.example.com", "'*'"));
     let unbound = |text: String| text.replace("edge/public", "public");
     let two_paths = routes(&format!("http: [{{match: [{{uri: {{prefix: /admin}}}}], {TO_WEB}}}, {{{TO_WEB}}}]"));
+    let with_own_answer =
+        |action: &str| routes(&format!("http: [{{match: [{{uri: {{prefix: /old}}}}], {action}}}, {{{TO_WEB}}}]"));
     let private = object(
         "IstioGateway",
         "edge/private",
@@ -68,6 +70,17 @@ fn has_no_patch_that_publishes_more_than_the_call() {
             "serve *.example.com/*. There is no patch",
         ),
         (vec![gateway(HTTP), unbound(two_paths)], "shop.example.com/admin*. There is no patch"),
+        (
+            vec![gateway(HTTP), unbound(with_own_answer("redirect: {uri: /new}"))],
+            "shop.example.com/old*. There is no patch",
+        ),
+        (
+            vec![
+                gateway(HTTP),
+                with_own_answer("directResponse: {status: 200}").replace("http: [", "exportTo: ['.'], http: ["),
+            ],
+            "shop.example.com/old*. There is no patch",
+        ),
         (
             vec![
                 api_gateway(LISTENER),
