@@ -320,7 +320,7 @@
   steps: [call 10x/]
   written_by: source-proxy
   reproduced: WRONG_VERSION_NUMBER
-  expect: to-be-named
+  expect: tls-to-plaintext-port/destination-rule
 
 # The client uses TLS, and a DestinationRule makes its sidecar add TLS again.
 - name: tls-in-tls
@@ -328,14 +328,14 @@
   objects: *originating
   steps: [call -tls 10x/]
   reproduced: does not look like a TLS handshake
-  expect: to-be-named
+  expect: tls-in-tls
 
 # The client asks for an upgrade to another protocol than WebSocket, which its sidecar refuses.
 - name: upgrade-refused
   steps: ["call 3x/ 5x/#upgrade=SPDY/3.1"]
   written_by: source-proxy
   reproduced: " 403 - upgrade_failed"
-  expect: to-be-named
+  expect: upgrade-refused
 
 # An AuthorizationPolicy denies one path. The connection has worked for other paths.
 - name: path-denied
@@ -357,14 +357,14 @@
   steps: ["call 5x/#token=1h 8x/#token=-1h"]
   written_by: destination-proxy
   reproduced: "saw 8 times: 401 Jwt is expired"
-  expect: to-be-named
+  expect: token-refused/token-expired
 
 # A cookie grows beyond Envoy's limit of 60 KiB for a request's headers.
 - name: headers-too-large
   steps: ["call 5x/#cookie=1000 5x/#cookie=70000"]
   written_by: source-proxy
   reproduced: " 431 DPE "
-  expect: to-be-named
+  expect: request-too-large/headers-too-large
 
 # A forgotten fault injection aborts half of the requests.
 - name: fault-abort
@@ -378,7 +378,124 @@
   steps: [call 30x/]
   written_by: source-proxy
   reproduced: " 503 FI "
-  expect: to-be-named
+  expect: answered-by-route/fault-injected
+
+# The same for a channel of gRPC's library, with a status of gRPC.
+- name: fault-abort-grpc
+  objects:
+  - kind: VirtualService
+    spec:
+      http:
+      - match: [{port: 7485}]
+        fault: {abort: {grpcStatus: RESOURCE_EXHAUSTED, percentage: {value: 50}}}
+        route: [{destination: {host: server, port: {number: 7485}}}]
+  steps: [rpc 30x/Get]
+  reproduced: " 200 FI "
+  expect: answered-by-route/fault-injected
+
+# The server's sidecar admits five requests in ten minutes.
+- name: rate-limited
+  objects:
+  - kind: EnvoyFilter
+    spec:
+      workloadSelector: {labels: {app: server}}
+      configPatches:
+      - applyTo: HTTP_FILTER
+        match: {context: SIDECAR_INBOUND, listener: &http-filters {filterChain: {filter: {name: envoy.filters.network.http_connection_manager}}}}
+        patch:
+          operation: INSERT_BEFORE
+          value:
+            name: envoy.filters.http.local_ratelimit
+            typed_config:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.local_ratelimit.v3.LocalRateLimit
+              stat_prefix: limit
+              token_bucket: {max_tokens: 5, fill_interval: 600s}
+              filter_enabled: &always {runtime_key: limit, default_value: {numerator: 100}}
+              filter_enforced: *always
+  steps: [call 10x/, call -fresh 3x/]
+  reproduced: " 429 RL "
+  expect: rate-limited/local-limit
+
+# The client's sidecar buffers bodies of up to three bytes.
+- name: body-too-large
+  objects:
+  - kind: EnvoyFilter
+    spec:
+      workloadSelector: {labels: {app: client}}
+      configPatches:
+      - applyTo: HTTP_FILTER
+        match: {context: SIDECAR_OUTBOUND, listener: *http-filters}
+        patch:
+          operation: INSERT_BEFORE
+          value:
+            name: envoy.filters.http.buffer
+            typed_config:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.buffer.v3.Buffer
+              max_request_bytes: 3
+  steps: [call 5x/]
+  reproduced: " 413 - request_payload_too_large"
+  expect: request-too-large/body-too-large
+
+# A filter of the client's sidecar refuses requests without an Origin.
+- name: filter-answers
+  objects:
+  - kind: EnvoyFilter
+    spec:
+      workloadSelector: {labels: {app: client}}
+      configPatches:
+      - applyTo: HTTP_FILTER
+        match: {context: SIDECAR_OUTBOUND, listener: *http-filters}
+        patch:
+          operation: INSERT_BEFORE
+          value:
+            name: envoy.filters.http.csrf
+            typed_config:
+              "@type": type.googleapis.com/envoy.extensions.filters.http.csrf.v3.CsrfPolicy
+              filter_enabled: *always
+  steps: [call 5x/]
+  reproduced: " 403 - csrf_origin_mismatch"
+  expect: answered-by-filter
+
+# Some answers of the application have a length that is no number.
+- name: invalid-response
+  steps: [call 3x/ 4x/malformed 3x/]
+  reproduced: " 502 UPE "
+  expect: invalid-response
+
+# A client with a sidecar speaks HTTP/1.0. Its sidecar passes that on in plaintext, and the server is STRICT.
+- name: http-1-0
+  steps: [call -http10 5x/]
+  reproduced: filter_chain_not_found
+  expect: plaintext-to-strict/http-1-0
+
+# A DestinationRule adds TLS for only the plaintext port. The commands of `why` repair that.
+- name: tls-to-one-plaintext-port
+  server: *without-sidecar
+  objects: [{kind: DestinationRule, spec: {trafficPolicy: {portLevelSettings: [{port: {number: 7481}, tls: {mode: SIMPLE, insecureSkipVerify: true}}]}}}]
+  steps: [call 5x/, paste-fix client, call 5x/]
+  reproduced: WRONG_VERSION_NUMBER
+  expect: tls-to-plaintext-port/destination-rule
+
+# The application itself sends TLS, and the Service leads it to the server's plaintext port.
+- name: own-tls-to-plaintext-port
+  server: *without-sidecar
+  steps:
+  - 'kubectl patch service server --type=json --patch=[{"op":"replace","path":"/spec/ports/3/targetPort","value":7481}]'
+  - sleep 8
+  - call -tls 5x/
+  reproduced: does not look like a TLS handshake
+  expect: tls-to-plaintext-port/app-tls
+
+# The client's sidecar adds TLS, and trusts only the mesh's root. The server's certificate is self-signed.
+- name: server-certificate-refused
+  server: *without-sidecar
+  objects: [{kind: DestinationRule, spec: {trafficPolicy: {tls: {mode: SIMPLE, caCertificates: /var/run/secrets/istio/root-cert.pem}}}}]
+  steps:
+  - 'kubectl patch service server --type=json --patch=[{"op":"replace","path":"/spec/ports/0/targetPort","value":7484}]'
+  - sleep 8
+  - call 5x/
+  reproduced: CERTIFICATE_VERIFY_FAILED
+  expect: tls-origination-failed/certificate-refused
 
 # The only server behind a gateway fails its readiness probe.
 - name: gateway-no-endpoint

@@ -37,6 +37,7 @@ func serve(args []string) {
 	routes.HandleFunc("/grow", grow)
 	routes.HandleFunc("/download", download)
 	routes.HandleFunc("/hints", hintThenAnswer)
+	routes.HandleFunc("/malformed", answerMalformed)
 	routes.HandleFunc("/freeze", func(http.ResponseWriter, *http.Request) {
 		time.AfterFunc(100*time.Millisecond, func() { syscall.Kill(os.Getpid(), syscall.SIGSTOP) })
 	})
@@ -117,6 +118,15 @@ func download(w http.ResponseWriter, r *http.Request) {
 	if parts < 10 {
 		panic(http.ErrAbortHandler)
 	}
+}
+
+// answerMalformed writes a head that is not valid HTTP.
+func answerMalformed(w http.ResponseWriter, r *http.Request) {
+	io.Copy(io.Discard, r.Body)
+	conn, _, err := http.NewResponseController(w).Hijack()
+	must(err)
+	defer conn.Close()
+	fmt.Fprint(conn, "HTTP/1.1 200 OK\r\nContent-Length: two\r\n\r\n..")
 }
 
 // hintThenAnswer writes a 103 and the final `status` in one segment.
