@@ -69,6 +69,7 @@ pub(crate) fn flow(number: usize) -> FlowRecord {
         evidence: Vec::new(),
         drops: Vec::new(),
         events_lost: 0,
+        proxy_logs: Vec::new(),
         failure: None,
         gateway: None,
         simulation: Simulation {

@@ -86,6 +86,7 @@ impl Record {
             simulation,
             failure,
             gateway,
+            proxy_logs,
         } = record;
         Self {
             version: Code::Borrowed(VERSION),
@@ -135,6 +136,7 @@ impl Record {
             }),
             failure: failure.as_deref().map(|failure| Box::new(failure.into())),
             gateway: gateway.as_deref().map(|gateway| Box::new(gateway.into())),
+            proxy_logs: proxy_logs.iter().map(|log| encode_proxy_log(log, epoch.at(simulation.as_of))).collect(),
             legs: legs.iter().map(Leg::from).collect(),
             evidence: evidence.iter().map(Evidence::from).collect(),
             drops: drops.iter().map(DroppedPackets::from).collect(),
@@ -143,6 +145,11 @@ impl Record {
             events_lost: *events_lost,
         }
     }
+}
+
+fn encode_proxy_log(engine::ProxyLog { at, pod, is_enabled }: &engine::ProxyLog, since: Timestamp) -> crate::ProxyLog {
+    let (namespace, pod) = (pod.namespace.clone(), pod.name.clone());
+    crate::ProxyLog { at: at.code().into(), namespace, pod, since, enabled: *is_enabled }
 }
 
 impl From<&engine::Failure> for Failure {

@@ -7,6 +7,7 @@
 mod coverage;
 mod line;
 mod network_policy;
+mod proxy_log;
 mod step;
 mod record;
 mod encode;
@@ -37,6 +38,7 @@ pub use impact::{
 pub use inventory::{ClientConnections, ConnectionPeer, InventoryEnd, InventoryHeader, InventoryLine, SeenConnection};
 pub use line::JsonLine;
 pub use network_policy::NetworkPolicyAnswer;
+pub use proxy_log::ProxyLog;
 pub use record::{
     Candidate, Client, DroppedPackets, Evidence, FailedServer, Failure, GatewayVisit, InvalidLine, LOSS_TEXT, Leg,
     Line, Loss, OTHER_HOSTS_TEXT, Record, RepeatedFlows, RevisedVerdict, SentPayload, Server, Symptom, read_line,

@@ -116,6 +116,9 @@ pub struct Record {
     /// Present if the client called a gateway, or if a gateway's route ended a request to a backend.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway: Option<Box<GatewayVisit>>,
+    /// If the class is `rejected` and there is no reason: the proxies whose access logs can show it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub proxy_logs: Vec<crate::ProxyLog>,
     /// The TCP connections of the flow.
     pub legs: Vec<Leg>,
     /// What the kernel showed.

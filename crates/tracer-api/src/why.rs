@@ -138,6 +138,9 @@ pub struct Problem {
     pub id: String,
     pub explanation: String,
     pub remedy: String,
+    /// The field `proxy_logs` of the record that `id` names.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub proxy_logs: Vec<crate::ProxyLog>,
     /// The fix for the flows of `examples`. All fixes of one answer can be applied together.
     #[serde(flatten)]
     pub fix: Fix,

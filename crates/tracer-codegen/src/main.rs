@@ -10,6 +10,7 @@ mod gaps;
 mod json_keys;
 mod manifests;
 mod reasons;
+mod replies;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -50,6 +51,7 @@ fn generate_files(checkout: &Path) -> Result<Vec<GeneratedFile>> {
     let files = [
         ("docs/reasons.md", reasons::reasons_document()),
         ("tracer-cli/src/command/page/www/reasons.js", reasons::reasons_script()),
+        ("docs/replies.md", replies::replies_document()),
         ("docs/gaps.md", gaps::gaps_document()),
         ("docs/json.md", json_keys::json_document(checkout)?),
         ("docs/flags.md", flags::flags_document(tracer_cli::cli::Cli::command())),

@@ -5,6 +5,7 @@ use crate::classify::{Classification, Classifier, Decision};
 use crate::failure::FailureTracker;
 use crate::flow::{FlowTable, FlowView, LegKey, ReportedVerdict};
 use crate::network_policy::{self, PolicyJudge};
+use crate::proxy_logs::add_proxy_logs;
 use crate::record::{Attribution, EvidenceKind, EvidenceLine, FlowEnd, FlowId, FlowRecord, LegKind, Record};
 use crate::{Engine, flow_end};
 use std::net::Ipv4Addr;
@@ -70,6 +71,8 @@ const STEPS: &[(Step, &[Occasion])] = {
         // A `TunnelDenial` needs the first bytes, an `UnmatchedSyn` has none, and a `Failure` leaves the route to its
         // flow's record.
         (OnRecord(explain_unread_payload), &[Due, Drain]),
+        // The other occasions always have a reason, or are no rejection.
+        (OnRecord(|pass, record| add_proxy_logs(pass.index, record)), &[Due, Drain, Failure]),
     ]
 };
 

@@ -432,18 +432,8 @@ fn describe_response(from: Responder, head: HttpResponse) -> Cow<'static, str> {
 }
 
 /// Returns a colon and the short form of Envoy's phrase, or nothing if the body has none.
-pub(crate) fn describe_body(body: Option<ResponseBody>) -> &'static str {
-    match body {
-        Some(ResponseBody::UpstreamConnectionFailure) => ": upstream connection failure",
-        Some(ResponseBody::UpstreamConnectError) => ": upstream connect error",
-        Some(ResponseBody::Overflow) => ": overflow",
-        Some(ResponseBody::RequestTimeout) => ": upstream request timeout",
-        Some(ResponseBody::StreamTimeout) => ": stream timeout",
-        Some(ResponseBody::NoHealthyUpstream) => ": no healthy upstream",
-        Some(ResponseBody::DnsFailure) => ": DNS resolution failure",
-        Some(ResponseBody::AccessDenied) => ": RBAC: access denied",
-        Some(ResponseBody::Other) | None => "",
-    }
+pub(crate) fn describe_body(body: Option<ResponseBody>) -> String {
+    body.filter(|body| body.is_phrase()).map(|phrase| format!(": {}", phrase.short_form())).unwrap_or_default()
 }
 
 pub(crate) fn describe_failure(error: ConnectError, by_proxy: bool) -> (EvidenceKind, Cow<'static, str>) {

@@ -4,6 +4,7 @@
 //! from an event. The proxies' sockets serve many flows, so their events become [`clues`] instead. Equal signs are
 //! collected for a second ([`groups`]). Then [`judge`] joins them with the clues and the facts of that time.
 
+mod added_tls;
 mod answers;
 mod app_signs;
 mod case;
@@ -18,10 +19,12 @@ mod gateway;
 mod groups;
 mod judge;
 mod lifecycle;
+mod local_reply;
 mod network;
 mod no_answer;
 mod old_route;
 mod patience;
+mod relay_header;
 mod report;
 mod sign;
 mod unseen_hop;
@@ -32,14 +35,15 @@ use crate::record::{FlowId, FlowRecord};
 use crate::socket::{ConntrackFull, DroppedSegment, SocketChange, SocketEvent};
 use app_signs::AppSigns;
 use case::Knowledge;
-use clues::ClueTable;
+use clues::{ClueTable, EventContext};
 use first_request::FirstRequests;
 use gateway::Gateways;
 use groups::{Group, GroupTable};
+use local_reply::Disguises;
 use patience::PatienceTable;
 use sign::{Sighting, Sign};
 use std::time::Duration;
-use tracer_istio::mesh::facts::{Delta, Fact};
+use tracer_istio::mesh::facts::Delta;
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Ktime;
 use tracer_istio::timeline::Timeline;
@@ -62,8 +66,7 @@ pub(crate) struct FailureTracker {
     first_requests: FirstRequests,
     gateways: Gateways,
     swept: Ktime,
-    /// Whether the facts have had a proxy that hides the header `server`.
-    may_hide_server: bool,
+    disguises: Disguises,
 }
 
 impl FailureTracker {
@@ -71,12 +74,9 @@ impl FailureTracker {
     pub(crate) fn note_facts(&mut self, index: &Index, at: Ktime, delta: &Delta) {
         self.timeline.record(index, at, delta);
         self.gateways.note_facts(delta);
-        let settings = match delta.fact() {
-            Some(Fact::Pod(pod)) => pod.template.proxy,
-            Some(Fact::MeshConfig(config_map)) => config_map.config.limits.proxy,
-            _ => return,
-        };
-        self.may_hide_server |= settings.hides_server == Some(true);
+        if let Some(fact) = delta.fact() {
+            self.disguises.note_fact(fact);
+        }
     }
 
     pub(crate) fn note_drop(&mut self, flows: &FlowTable, dropped: &DroppedSegment) {
@@ -127,7 +127,14 @@ impl FailureTracker {
             self.patience.sweep(event.at);
         }
         let is_of_gateway = self.gateways.has_address(event.socket.local.ip);
-        self.clues.note_socket(event, view, is_of_gateway);
+        let is_plaintext_answer =
+            added_tls::is_plaintext_answer(event, view, || flows.first_payload(event.socket.cookie));
+        self.clues.note_socket(
+            event,
+            view,
+            EventContext { is_of_gateway, is_plaintext_answer, disguises: self.disguises },
+        );
+        self.note_relay_header(index, flows, event, view);
         if !is_of_gateway {
             self.apps.note(event, view);
         }
@@ -139,7 +146,10 @@ impl FailureTracker {
             _ => false,
         };
         let timeout = is_of_gateway.then(|| Sighting::of_timeout(event, view, || self.gateways.timeouts(index)));
-        let seen = timeout.flatten().or_else(|| Sighting::of(event, view, self.may_hide_server));
+        let seen = timeout.flatten().or_else(|| Sighting::of(event, view, self.disguises));
+        let not_tls = || Sighting { is_first: true, ..Sighting::new(event, view, Sign::NotTls) };
+        let seen =
+            seen.or_else(|| (is_plaintext_answer && view.is_primary && view.role != SocketRole::Proxy).then(not_tls));
         let seen = seen.or_else(|| {
             let wait =
                 no_answer::find_wait(event, view.side).filter(|_| !self.groups.is_stalled(event.socket.cookie))?;

@@ -11,6 +11,7 @@
 //! - [`flow`] does not know the facts, and `tracer_istio` does not know the flows. [`classify`] combines both.
 //!   `failure` does the same for requests that fail on a flow. `conclude` turns their verdicts into records.
 
+pub mod replies;
 pub mod socket;
 pub mod flow;
 pub mod evidence;
@@ -21,6 +22,7 @@ pub mod explain;
 pub mod record;
 mod missing_facts;
 mod network_policy;
+mod proxy_logs;
 mod sidecar_address;
 mod writer;
 

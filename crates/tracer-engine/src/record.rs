@@ -82,6 +82,17 @@ pub struct FlowRecord {
     pub failure: Option<Box<Failure>>,
     /// Set if the client called a gateway, or if a gateway's route ended a request to a backend.
     pub gateway: Option<Box<GatewayVisit>>,
+    /// The proxies whose access logs can show why the call failed, if the verdict is `rejected` without a reason.
+    pub proxy_logs: Vec<ProxyLog>,
+}
+
+/// The access log of one Envoy.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ProxyLog {
+    pub at: Component,
+    pub pod: ObjectKey,
+    /// Whether the mesh configuration of the pod turns access logs on.
+    pub is_enabled: bool,
 }
 
 /// What a flow or its failed requests asked of a gateway, and where the gateway's routes lead.

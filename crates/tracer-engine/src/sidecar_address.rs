@@ -107,6 +107,7 @@ impl NetnsAddresses {
             evidence: vec![EvidenceLine { kind, leg: LegKind::App, text: text.into() }],
             drops: Vec::new(),
             events_lost: 0,
+            proxy_logs: Vec::new(),
             simulation: Simulation { as_of: *at, calls: SmallVec::from_buf([call]), remaining: SmallVec::new() },
             failure: None,
             gateway: None,

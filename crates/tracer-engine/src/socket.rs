@@ -2,6 +2,7 @@
 
 mod dialogue;
 
+pub use crate::replies::ResponseBody;
 pub use dialogue::{Answer, AnswerError, Crossing, Dialogue, Millis, Protocol, Stall, Unfinished, Wait, WaitStage};
 pub use tracer_istio::net::CgroupOwner;
 
@@ -331,43 +332,16 @@ pub struct HttpResponse {
     pub body: Option<ResponseBody>,
 }
 
-/// The beginning of a response's body. Only the body shows whether a 503 comes from the application or from the
-/// destination's proxy.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
-pub enum ResponseBody {
-    /// `upstream connect error or disconnect/reset before headers` with the reset reason `connection failure`, `remote
-    /// connection failure` or `local connection failure`: the proxy could not connect to the next hop.
-    UpstreamConnectionFailure,
-    /// `upstream connect error or disconnect/reset before headers` with any other reset reason, or with a reason that
-    /// was cut off: the next hop may have accepted the request and then failed.
-    UpstreamConnectError,
-    /// The same text with the reset reason `overflow`: a circuit breaker is open.
-    Overflow,
-    /// `upstream request timeout`
-    RequestTimeout,
-    /// `stream timeout`: the stream was idle for too long.
-    StreamTimeout,
-    /// `no healthy upstream`
-    NoHealthyUpstream,
-    /// `DNS resolution failure`: the proxy found no address for the request's Host.
-    DnsFailure,
-    /// `RBAC: access denied`
-    AccessDenied,
-    /// None of Envoy's own messages.
-    Other,
-}
-
-impl ResponseBody {
-    /// Returns whether this is one of Envoy's own messages.
-    pub fn is_phrase(self) -> bool {
-        self != Self::Other
-    }
-}
-
 impl ClientHello {
     /// Returns whether this ClientHello starts mutual TLS between Istio's proxies. They offer the ALPN protocols
     /// `istio`, `istio-peer-exchange`, `istio-http/1.1` or `istio-h2`.
     pub fn is_mesh(&self) -> bool {
         self.alpn.iter().any(|p| p.starts_with("istio"))
     }
+}
+
+/// Returns whether a server name is none of the mesh's mutual TLS. A proxy can offer Istio's ALPN protocols in other TLS
+/// too, such as that of a DestinationRule with the mode SIMPLE.
+pub(crate) fn is_foreign_name(sni: &str) -> bool {
+    !sni.starts_with("outbound_")
 }

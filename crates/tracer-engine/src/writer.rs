@@ -5,6 +5,7 @@
 //! responses that it forwards. So the headers show only what the nearest Envoy did. The status and the body decide
 //! between the components that remain.
 
+use crate::replies::{Feature, Features};
 use crate::socket::{HttpResponse, ResponseBody};
 use tracer_istio::proxy_headers::HiddenHeaders;
 use tracer_istio::walk::outcome::{Component, Outcome};
@@ -15,10 +16,8 @@ pub(crate) struct Proxy {
     pub component: Component,
     /// Whether it reads HTTP on every possible path.
     pub is_certain: bool,
-    /// Whether it chooses an endpoint and has timeouts. A sidecar does neither on the way to its own application.
-    pub can_route: bool,
-    pub can_deny: bool,
-    pub can_overflow: bool,
+    /// The features that it may have.
+    pub features: Features,
     pub prescribed: Prescribed,
     /// Whether the kernel showed that it passed the request on.
     pub has_forwarded: bool,
@@ -60,7 +59,7 @@ pub(crate) fn possible_writers(head: HttpResponse, proxies: &[Proxy], hidden: Hi
     let (Some(first), false) = (proxies.first(), marks == Marks::Absent) else {
         return Writers { nearest: None, behind: None, application: true, marks };
     };
-    let is_own = marks == Marks::Own && (first.can_route || !needs_router(head));
+    let is_own = marks == Marks::Own && (!needs_router(head) || first.can_write(head));
     let is_prescribed = marks == Marks::Unknown && first.prescribed == Prescribed::Always;
     if is_own && !first.seems_to_forward(head) || is_prescribed {
         return Writers { nearest: Some(first.component), behind: None, application: false, marks };
@@ -69,7 +68,7 @@ pub(crate) fn possible_writers(head: HttpResponse, proxies: &[Proxy], hidden: Hi
     let behind = proxies.get(1).filter(|second| second.can_write(head)).map(|second| second.component);
     // An application can send Envoy's phrases too, so a phrase counts only if a proxy on the path can write it.
     let is_by_envoy = behind.is_some() || nearest.is_some() && first.can_write(head);
-    let application = !(is_by_envoy && head.body.is_some_and(ResponseBody::is_phrase));
+    let application = !(is_by_envoy && head.body.is_some_and(ResponseBody::is_only_of_envoy));
     Writers { nearest, behind, application, marks }
 }
 
@@ -90,21 +89,21 @@ fn read_marks(head: HttpResponse, nearest: Proxy, hidden: HiddenHeaders) -> Mark
 }
 
 fn needs_router(head: HttpResponse) -> bool {
-    matches!(head.body, Some(ResponseBody::NoHealthyUpstream | ResponseBody::RequestTimeout | ResponseBody::DnsFailure))
+    head.body.is_some_and(|body| body.is_phrase() && !Features::ALL.without([Feature::Routes]).can_write(body))
 }
 
 impl Proxy {
     /// Returns a proxy of which only its place is known.
     pub(crate) fn at(component: Component) -> Self {
-        Self {
-            component,
-            is_certain: false,
-            can_route: true,
-            can_deny: component != Component::SourceProxy,
-            can_overflow: true,
-            prescribed: Prescribed::Never,
-            has_forwarded: false,
-        }
+        let (features, prescribed) = (Features::ALL, Prescribed::Never);
+        let proxy = Self { component, is_certain: false, features, prescribed, has_forwarded: false };
+        // Policies apply only to the calls that a proxy receives.
+        let checks = [Feature::Policy, Feature::TokenRule, Feature::Provider];
+        if component == Component::SourceProxy { proxy.without(checks) } else { proxy }
+    }
+
+    pub(crate) fn without(self, features: impl IntoIterator<Item = Feature>) -> Self {
+        Self { features: self.features.without(features), ..self }
     }
 
     /// Returns the client's sidecar or a waypoint, as the simulated outcomes of the call describe it.
@@ -132,11 +131,8 @@ impl Proxy {
     fn can_write(self, head: HttpResponse) -> bool {
         match head.body {
             _ if self.prescribed != Prescribed::Never => true,
-            _ if needs_router(head) => self.can_route,
-            Some(ResponseBody::AccessDenied) => self.can_deny,
-            Some(ResponseBody::Overflow) => self.can_overflow,
-            Some(body) if body.is_phrase() => true,
-            // The probes know no phrase for an invalid request or a refused token.
+            Some(body) if body.is_phrase() => self.features.can_write(body),
+            // An invalid request, a refused upgrade and an external denial have no phrase.
             _ if (400..500).contains(&head.status) => true,
             // Envoy's own 5xx has a phrase, which the probes may not have read.
             body => body.is_none() && head.empty_body != Some(true) && matches!(head.status, 502..=504),
@@ -148,7 +144,7 @@ impl Proxy {
     fn seems_to_forward(self, head: HttpResponse) -> bool {
         // After it has forwarded a request, a proxy writes only these statuses, and always with a phrase.
         let may_be_late_error = matches!(head.status, 408 | 502..=504) && head.body != Some(ResponseBody::Other);
-        let is_foreign_denial = head.body == Some(ResponseBody::AccessDenied) && !self.can_deny;
+        let is_foreign_denial = head.body.is_some_and(|body| body.is_phrase() && !self.features.can_write(body));
         // The 404 for a request without a route has no body.
         let is_foreign_404 = head.status == 404 && head.empty_body == Some(false);
         self.prescribed == Prescribed::Never
@@ -196,6 +192,9 @@ mod tests {
     const REFUSED: Body = (Some(B::UpstreamConnectionFailure), Some(false));
     const NO_ENDPOINT: Body = (Some(B::NoHealthyUpstream), Some(false));
     const OVERFLOW: Body = (Some(B::Overflow), Some(false));
+    const EXPIRED: Body = (Some(B::TokenExpired), Some(false));
+    const FAULT: Body = (Some(B::FaultAbort), Some(false));
+    const TOO_LARGE: Body = (Some(B::PayloadTooLarge), Some(false));
     const DENIED: Body = (Some(B::AccessDenied), Some(false));
 
     type Row<'a> = (&'a str, &'a [Proxy], HiddenHeaders, u16, Headers, Body, &'a [Component]);
@@ -205,8 +204,14 @@ mod tests {
         let own = Proxy { is_certain: true, ..Proxy::at(Own) };
         let waypoint = Proxy { is_certain: true, ..Proxy::at(Waypoint) };
         let gateway = Proxy::at(Far);
-        let guarded = Proxy { can_route: false, ..gateway };
-        let far = Proxy { can_deny: false, can_overflow: false, ..guarded };
+        let guarded = gateway.without([Feature::Routes]);
+        let far = guarded.without([
+            Feature::Policy,
+            Feature::Pool,
+            Feature::TokenRule,
+            Feature::Provider,
+            Feature::Extension,
+        ]);
         let forwarding = Proxy { has_forwarded: true, ..own };
         let [maybe, always] = [Prescribed::Maybe, Prescribed::Always].map(|prescribed| Proxy { prescribed, ..own });
         let bare =
@@ -234,6 +239,10 @@ mod tests {
             ("a gateway without endpoints", &[own, gateway], SHOWN, 503, BOTH, NO_ENDPOINT, &[Far]),
             ("a denial with a policy", &[own, guarded], SHOWN, 403, BOTH, DENIED, &[Far]),
             ("a denial without a policy", &[own, far], SHOWN, 403, BOTH, DENIED, &[App]),
+            ("an expired token", &[own, guarded], SHOWN, 401, BOTH, EXPIRED, &[Far]),
+            ("the same without a rule for tokens", &[own, far], SHOWN, 401, BOTH, EXPIRED, &[App]),
+            ("a fault that the application passes on", &[own, guarded], SHOWN, 503, BOTH, FAULT, &[App]),
+            ("words that applications use too", &[own, guarded], SHOWN, 413, BOTH, TOO_LARGE, &[Far, App]),
             ("an overflow without a pool", &[own, far], SHOWN, 503, BOTH, OVERFLOW, &[App]),
 
             ("only the name is hidden", &[own, far], NO_SERVER, 503, NONE, TEXT, &[Own]),

@@ -162,12 +162,29 @@ pub fn find_caveats(index: &Index, call: &Call, reason: Reason, as_of: Ktime) ->
     let outcomes = walk::walk(index, call, as_of);
     let mut caveats = find_fact_caveats(index, call, as_of);
     // The flow has passed a policy if the network plugin does not enforce it.
-    let has_reason = |outcomes: &[Outcome]| outcomes.iter().any(|outcome| outcome.reason == reason);
+    let has_reason = |outcomes: &[Outcome]| outcomes.iter().any(|outcome| can_end_with(outcome, reason));
     if !has_reason(&outcomes) && !has_reason(&walk::walk_mesh(index, call, as_of)) {
         caveats.insert(0, Caveat::ChangedFacts);
     }
     add_new(&mut caveats, outcomes.into_iter().flat_map(|outcome| outcome.caveats));
     caveats
+}
+
+/// Returns whether an observed call can end with this reason on the outcome's path. Its request is unknown, so the
+/// simulation delivers it past the checks that need one.
+fn can_end_with(outcome: &Outcome, reason: Reason) -> bool {
+    let mut caveats = outcome.caveats.iter().map(Caveat::without_waypoint);
+    let hops = outcome.gateways.iter().map(|passage| &passage.hop).chain([&outcome.path.hop]);
+    outcome.reason == reason
+        || match reason {
+            Reason::AuthorizationDenied => caveats.any(|own| matches!(own, Caveat::AuthorizationPolicy { .. })),
+            Reason::TokenRefused => caveats.any(|own| matches!(own, Caveat::UnknownToken { .. })),
+            Reason::TlsInTls => hops.flatten().any(|hop| hop.begins == HopBytes::Tls),
+            Reason::UpgradeRefused | Reason::GrpcOverHttp1 => {
+                outcome.path.http_chain || outcome.path.reaches_envoy() || !outcome.gateways.is_empty()
+            }
+            _ => false,
+        }
 }
 
 /// Adds the caveats that are not in the list yet.

@@ -9,8 +9,9 @@
 //! 3. If the changes do not reach the client's open connections, the repair includes a `restart`.
 //! 4. The module `advice` describes the case and the changes.
 //!
-//! The module `idle_timeout` has the fix for a keep-alive race, which the simulation cannot reproduce.
+//! The modules `idle_timeout` and `added_tls` have the fixes for failures that the simulation cannot reproduce.
 
+mod added_tls;
 mod advice;
 mod context;
 mod gateway;
@@ -29,6 +30,7 @@ mod selectors;
 mod side_effects;
 mod typical_calls;
 
+pub use added_tls::{find_tls_rule, remove_added_tls};
 pub use idle_timeout::shorten_idle_timeout;
 pub use restart::{Restart, RestartMethod};
 pub use side_effects::SideEffect;

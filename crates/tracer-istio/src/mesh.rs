@@ -52,6 +52,6 @@ pub mod push;
 pub mod registry;
 pub(crate) mod release;
 pub mod request;
-pub(crate) mod request_authentication;
+pub mod request_authentication;
 pub(crate) mod waypoint;
 pub mod xds;

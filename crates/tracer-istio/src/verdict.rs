@@ -124,6 +124,28 @@ codes! {
         Http10 = "http-1-0",
         /// For `answered-by-route`: the route's `fault.abort`.
         FaultInjected = "fault-injected",
+        HeadersTooLarge = "headers-too-large",
+        BodyTooLarge = "body-too-large",
+        /// For `token-refused`, like the next six: what is wrong with the token.
+        TokenExpired = "token-expired",
+        TokenNotYetValid = "token-not-yet-valid",
+        TokenMissing = "token-missing",
+        TokenMalformed = "token-malformed",
+        IssuerUnknown = "issuer-unknown",
+        AudienceRefused = "audience-refused",
+        SignatureUnverified = "signature-unverified",
+        /// For `authorization-denied`: the service behind a policy with the action CUSTOM.
+        ExternalService = "external-service",
+        LocalLimit = "local-limit",
+        GlobalLimit = "global-limit",
+        /// For `circuit-breaker-open`: a limit of the proxy itself, and not of a connection pool.
+        LoadShed = "load-shed",
+        /// For `route-timeout`: a limit on the length of a whole stream.
+        StreamDuration = "stream-duration",
+        /// For `route-timeout`: the client did not finish its request in time.
+        RequestUnfinished = "request-unfinished",
+        /// For `tls-origination-failed`: the client's proxy did not accept the server's certificate.
+        CertificateRefused = "certificate-refused",
         /// A sidecar ignores the `tls` of a DestinationRule that has a `credentialName` but no `workloadSelector`.
         CredentialIgnored = "credential-ignored",
         NoLocalPort = "no-local-port",

@@ -8,6 +8,7 @@ mod hpack;
 mod http;
 mod http2;
 mod http2_connections;
+mod phrases;
 mod tls;
 
 pub use http2_connections::{FramePiece, FrameStart, Http2Connections};
@@ -225,6 +226,21 @@ mod tests {
         assert_eq!(classify("RBAC: access denied"), Some(ResponseBody::AccessDenied));
         assert_eq!(classify("it broke"), Some(ResponseBody::Other));
         assert_eq!(classify(""), None);
+    }
+
+    #[test]
+    fn recognizes_the_replies_without_a_body_by_their_headers() {
+        for (head, body) in [
+            ("429 x\r\nx-envoy-ratelimited: true\r\ncontent-length: 0", Some(ResponseBody::RateLimited)),
+            ("403 x\r\nconnection: close\r\ncontent-length: 0", Some(ResponseBody::EmptyThenClose)),
+            ("403 x\r\ncontent-length: 0", None),
+            ("429 x\r\ncontent-length: 0", None),
+        ] {
+            assert_eq!(response(format!("HTTP/1.1 {head}\r\n\r\n").as_bytes()).body, body, "{head}");
+        }
+        let block = header_block(&[(":status", "200"), ("grpc-status", "14"), ("x-envoy-ratelimited", "true")]);
+        let settings_and_headers = [frame(4, 0, 0, &[]), frame(1, 5, 1, &block)].concat();
+        assert_eq!(response(&settings_and_headers).body, Some(ResponseBody::RateLimited));
     }
 
     #[test]

@@ -11,6 +11,7 @@ mod gateways;
 mod headline;
 mod journal_search;
 mod problems;
+mod proxy_logs;
 mod reconcile;
 mod repair;
 mod routes;

@@ -13,7 +13,7 @@ use tracer_text::shell_word;
 /// The flags `--kubeconfig` and `--context` as the user chose them. Without them, a pasted `kubectl patch` would change
 /// the cluster of the current context.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ClusterFlags(String);
+pub struct ClusterFlags(pub(crate) String);
 
 /// The steps of a fix, in the order in which they must run.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]

@@ -6,6 +6,7 @@ use crate::evidence::{
     Evidence, EvidenceList, HopSecurity, LocalFailure, LocalPayload, NO_SOCKET, NearestProxy, Responder,
 };
 use crate::flow::TunnelledEnd;
+use crate::replies;
 use crate::socket::{ConnectError, Payload, ResponseBody, Unreachable};
 use smallvec::SmallVec;
 use std::net::IpAddr;
@@ -33,8 +34,8 @@ pub(super) enum Deviation {
     /// The application began TLS like a mesh proxy (ALPN `istio*`), but had no mesh certificate.
     NoCertificate,
     NoPayload,
-    /// A proxy on the path rejected the request as invalid.
-    InvalidRequest,
+    /// A proxy on the path rejected the request for its form or its size.
+    InvalidRequest(Reason, Option<Cause>),
     /// The application or its proxy could not connect.
     ConnectFailed(Reason),
 }
@@ -82,7 +83,7 @@ pub(super) struct DeviationHints {
     /// Whether there may be client data that the probes did not read. This data may be a ClientHello like that of a
     /// mesh proxy.
     unread_request: bool,
-    invalid_request: bool,
+    invalid_request: Option<(Reason, Option<Cause>)>,
     /// Whether an answer came from the destination's side, and was not written by the source's proxy.
     destination_answered: bool,
     app_tls: AppTls,
@@ -173,7 +174,9 @@ impl DeviationHints {
                     hints.denied |= head.status == 403;
                     hints.token_refused |= head.status == 401;
                     hints.denied_by_message |= head.body == Some(ResponseBody::AccessDenied);
-                    hints.invalid_request |= is_invalid_request_status(head.status);
+                    if is_invalid_request_status(head.status) {
+                        hints.invalid_request = replies::name_refusal(head.status);
+                    }
                 }
                 // If the hop was not seen or is a tunnel, it is unknown why the call ended. Perhaps the application
                 // does not listen, or a policy denied the call. A hop that was not seen may also have failed to
@@ -271,8 +274,8 @@ impl DeviationHints {
         if self.no_payload {
             deviations.push(Deviation::NoPayload);
         }
-        if self.invalid_request && (path.http_chain || path.reaches_envoy()) {
-            deviations.push(Deviation::InvalidRequest);
+        if let Some((reason, cause)) = self.invalid_request.filter(|_| path.http_chain || path.reaches_envoy()) {
+            deviations.push(Deviation::InvalidRequest(reason, cause));
         }
         // Under `ALLOW_ANY_DYNAMIC_DNS`, the proxy looks up the request's Host in DNS, and this lookup can fail. The
         // simulated hop of such a request has no known address and no Envoy cluster. `goes_by_host` checks for this.
@@ -347,7 +350,7 @@ impl DeviationHints {
         match candidate.deviation {
             Deviation::None => candidate.outcome.causes.clone(),
             Deviation::NoCertificate => Causes::from_slice(&[Cause::AppTls]),
-            Deviation::InvalidRequest => Causes::from_slice(&[Cause::InvalidRequest]),
+            Deviation::InvalidRequest(_, cause) => Causes::from_iter(cause),
             Deviation::ConnectFailed(Reason::StalePodIp) if candidate.outcome.path.by_waypoint => {
                 candidate.outcome.causes.clone()
             }
@@ -379,8 +382,8 @@ impl CandidateOutcome<'_> {
             Deviation::AppMtls => Reason::AppMtls,
             Deviation::NoCertificate => Reason::TlsWithoutMeshCertificate,
             Deviation::NoPayload => Reason::NoPayload,
-            Deviation::InvalidRequest => Reason::NotHttpOnHttpPort,
-            Deviation::AppNotReached(reason)
+            Deviation::InvalidRequest(reason, _)
+            | Deviation::AppNotReached(reason)
             | Deviation::RefusedByWaypoint(reason)
             | Deviation::ConnectFailed(reason) => reason,
         }
@@ -395,7 +398,7 @@ impl CandidateOutcome<'_> {
             | Deviation::TokenRefused => self.outcome.security,
             Deviation::AppMtls | Deviation::RefusedByWaypoint(_) => Security::MutualTls,
             Deviation::NoCertificate => Security::AppTls,
-            Deviation::NoPayload | Deviation::InvalidRequest | Deviation::ConnectFailed(_) => Security::Unknown,
+            Deviation::NoPayload | Deviation::InvalidRequest(..) | Deviation::ConnectFailed(_) => Security::Unknown,
         }
     }
 

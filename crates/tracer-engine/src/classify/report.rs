@@ -223,6 +223,7 @@ impl Classification {
                 .collect(),
             drops: drop_summaries(flow),
             events_lost: flow.events_lost,
+            proxy_logs: Vec::new(),
             simulation: Simulation { as_of, calls: self.calls, remaining: self.remaining },
             failure: self.failure,
             gateway: self.gateway,
@@ -322,6 +323,7 @@ pub(crate) fn unmatched_syn_record(
         evidence: reasons.iter().map(drop_line).chain([unconfirmed_line]).collect(),
         drops: reasons.iter().map(|(reason, count)| DropSummary { reason: reason.clone(), count: *count }).collect(),
         events_lost: 0,
+        proxy_logs: Vec::new(),
         // There was no connection, so there is nothing to simulate.
         simulation: Simulation { as_of: *first, calls: SmallVec::new(), remaining: SmallVec::new() },
         failure: None,

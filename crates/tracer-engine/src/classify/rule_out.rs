@@ -6,7 +6,7 @@ use super::candidates::{
 };
 use crate::evidence::{Evidence, HopSecurity, LocalPayload, NearestProxy, Responder};
 use crate::flow::TunnelledEnd;
-use crate::socket::{HttpResponse, ResponseBody};
+use crate::socket::{HttpResponse, ResponseBody, is_foreign_name};
 use crate::writer::{Prescribed, Proxy, possible_writers};
 use std::net::IpAddr;
 use tracer_istio::net::Endpoint;
@@ -119,6 +119,7 @@ fn by_hop_security(security: HopSecurity<'_>, candidate: &CandidateOutcome<'_>) 
         (HopBytes::MeshTls { sni, .. }, HopSecurity::MeshTls { sni: Some(seen) }) => !sni.is_empty() && **sni != *seen,
         (HopBytes::MeshTls { .. }, HopSecurity::MeshTls { sni: None })
         | (HopBytes::Tls | HopBytes::Hbone, HopSecurity::OtherTls) => false,
+        (HopBytes::Tls, HopSecurity::MeshTls { sni }) => !sni.is_some_and(is_foreign_name),
         (HopBytes::AsSent, HopSecurity::Plaintext) => matches!(sends, ClientBytes::Tls { .. }),
         (HopBytes::AsSent, HopSecurity::OtherTls) => !matches!(sends, ClientBytes::Tls { .. } | ClientBytes::Nothing),
         (HopBytes::AsSent, HopSecurity::MeshTls { .. }) => !app_sends_mesh_tls(),
@@ -164,7 +165,7 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
         Responder::DestinationProxy if path.arrival.is_some() && !path.reaches_envoy() => Responder::Application,
         _ => from,
     };
-    if candidate.deviation == Deviation::InvalidRequest {
+    if matches!(candidate.deviation, Deviation::InvalidRequest(..)) {
         return !(from.is_proxy() && is_invalid_request_status(head.status));
     }
     match from {
@@ -270,10 +271,7 @@ fn by_response_body(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> boo
     match candidate.deviation {
         Deviation::AppNotListening => !is_connection_error || by_app || head.body == Some(ResponseBody::AccessDenied),
         Deviation::AuthorizationDenied => head.status != 403 || by_app,
-        // With `TokenRefused`, the destination's sidecar writes a 401. But the application can write a 401 too. At the
-        // client, only the body could tell the two responses apart, and the probes do not recognize the body that the
-        // destination's sidecar writes. So we assume that the application wrote the response, and rule out
-        // `TokenRefused`.
+        // The application can write a 401 too. If the body has the sidecar's phrase, the rules for failures name it.
         Deviation::TokenRefused => true,
         _ if candidate.ends_with(ArrivalEnd::CodecError) => head.status != 400,
         _ => {
@@ -301,7 +299,7 @@ fn by_answer(tls: bool, http_status: Option<u16>, candidate: &CandidateOutcome<'
         | Deviation::AppNotReached(_)
         | Deviation::TokenRefused
         | Deviation::NoPayload
-        | Deviation::InvalidRequest
+        | Deviation::InvalidRequest(..)
         | Deviation::ConnectFailed(_) => true,
         // The destination's proxy answers a ClientHello before it denies the call. But if the source's proxy sent that
         // ClientHello, the answer ends there, and only the application's answer reaches the client.
@@ -339,7 +337,7 @@ fn by_answer(tls: bool, http_status: Option<u16>, candidate: &CandidateOutcome<'
 fn by_local_leg(payload: Option<LocalPayload>, candidate: &CandidateOutcome<'_>) -> bool {
     let never_connects = matches!(
         candidate.deviation,
-        Deviation::AppNotListening | Deviation::InvalidRequest | Deviation::ConnectFailed(_)
+        Deviation::AppNotListening | Deviation::InvalidRequest(..) | Deviation::ConnectFailed(_)
     ) || candidate.ends_with(ArrivalEnd::NoFilterChain)
         || candidate.outcome.path.hop.is_none();
     let Some(payload) = payload else { return never_connects };
@@ -385,7 +383,7 @@ fn by_hop_reset(answered_tls: bool, candidate: &CandidateOutcome<'_>) -> bool {
         Deviation::AppNotListening | Deviation::AppNotReached(_) => is_accepted_directly(candidate),
         Deviation::AuthorizationDenied | Deviation::TokenRefused | Deviation::RefusedByWaypoint(_) => false,
         Deviation::NoCertificate => !answered_tls,
-        Deviation::NoPayload | Deviation::InvalidRequest | Deviation::ConnectFailed(_) | Deviation::AppMtls => true,
+        Deviation::NoPayload | Deviation::InvalidRequest(..) | Deviation::ConnectFailed(_) | Deviation::AppMtls => true,
         Deviation::None => match candidate.outcome.path.arrival.map(|arrival| arrival.end) {
             Some(ArrivalEnd::NoFilterChain) => answered_tls,
             Some(
@@ -432,7 +430,7 @@ fn by_app_mesh_tls(continued: Option<bool>, candidate: &CandidateOutcome<'_>) ->
 fn is_surely_unanswered(candidate: &CandidateOutcome<'_>) -> bool {
     match candidate.deviation {
         Deviation::NoPayload
-        | Deviation::InvalidRequest
+        | Deviation::InvalidRequest(..)
         | Deviation::ConnectFailed(_)
         | Deviation::NoCertificate
         | Deviation::RefusedByWaypoint(_) => true,

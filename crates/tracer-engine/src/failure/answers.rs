@@ -2,20 +2,20 @@
 
 use super::case::{Case, Related, has_sidecar};
 use super::clues::ClueKind;
-use super::configuration::by_configuration;
 use super::finding::{Finding, Time};
 use super::sign::Vantage;
-use super::{connects, cuts, gateway, lifecycle, network};
+use super::{connects, cuts, gateway, lifecycle, local_reply, network};
 use crate::flow::SocketRole;
 use crate::record::LegKind;
-use crate::socket::{HttpResponse, ResponseBody};
+use crate::replies::{self, Feature, Features, Inquiry, LocalReply, Naming};
+use crate::socket::HttpResponse;
 use crate::writer::{Marks, Proxy, possible_writers};
 use std::time::Duration;
 use tracer_istio::limits::{self, Setting};
 use tracer_istio::mesh::facts::Enrolment;
 use tracer_istio::proxy_headers::HiddenHeaders;
 use tracer_istio::verdict::{Cause, Reason};
-use tracer_istio::walk::outcome::{Caveat, Component, Outcome};
+use tracer_istio::walk::outcome::{Component, Outcome};
 
 /// Explains a response. Returns `None` for an application's own 4xx.
 pub(super) fn explain(case: &Case<'_>, head: HttpResponse) -> Option<Finding> {
@@ -33,12 +33,17 @@ pub(super) fn explain(case: &Case<'_>, head: HttpResponse) -> Option<Finding> {
 
 /// Explains a response by the proxies in the case's outcomes.
 pub(super) fn explain_at(case: &Case<'_>, head: HttpResponse) -> Option<Finding> {
-    let writers = possible_writers(head, &find_proxies(case, head), find_hidden_headers(case));
+    let proxies = find_proxies(case, head);
+    let writers = possible_writers(head, &proxies, find_hidden_headers(case));
     let is_same = |kind| matches!(kind, ClueKind::AppAnswered { status, body } if status == head.status && (body == head.body || body.is_none() || head.body.is_none()));
     // The client's own proxy marks the answers that it forwards. Without the mark, the application's answer at the same
     // time was to another request.
     let from_app = case.find(LegKind::Local, is_same);
     let from_app = from_app.filter(|_| writers.marks != Marks::Own || writers.only() != Some(Component::SourceProxy));
+    if let Some(finding) = local_reply::explain_lookalike(case, head, &proxies, writers).filter(|_| from_app.is_none())
+    {
+        return Some(finding);
+    }
     let writer = if from_app.is_some() { Some(Component::Application) } else { writers.only() };
     if writer == Some(Component::Application) {
         return (head.status >= 500).then(|| app_error(case, from_app));
@@ -46,31 +51,37 @@ pub(super) fn explain_at(case: &Case<'_>, head: HttpResponse) -> Option<Finding>
     // Applications answer 4xx all the time. One that may be theirs counts only if a header or a route points to a proxy.
     let is_predicted = case.outcomes.iter().any(|outcome| {
         let has_own_body = case.is_at_gateway && outcome.reason == Reason::AnsweredByRoute;
-        outcome.path.proxy_answers == Some(head.status) && (head.body.is_none() || has_own_body)
+        outcome.path.proxy_answers == Some(head.status)
+            && (head.body.is_none() || head.empty_body == Some(true) || has_own_body)
     });
     if head.status < 500 && writers.application && writers.marks != Marks::Own && !is_predicted {
         return None;
     }
-    let by = writer.unwrap_or(Component::DestinationProxy);
-    let (flag, finding) = match head.body {
-        Some(ResponseBody::Overflow) => (Some("UO"), overflow(case, by)),
-        Some(ResponseBody::NoHealthyUpstream) => (Some("UH"), no_healthy_upstream(case, by)),
-        Some(ResponseBody::DnsFailure) => {
-            (Some("DF"), Finding::new(Reason::NoHealthyUpstream, by).cause(Cause::HostUnknown))
-        }
-        Some(ResponseBody::RequestTimeout) => {
-            (Some("UT"), network::by_network(case).unwrap_or_else(|| route_timeout(case, by)))
-        }
-        Some(ResponseBody::StreamTimeout) => (Some("SI"), stream_timeout(case, by)),
-        Some(ResponseBody::AccessDenied) => (None, Finding::new(Reason::AuthorizationDenied, by)),
-        Some(ResponseBody::UpstreamConnectionFailure) => (Some("UF"), connects::explain(case, writer)),
-        Some(ResponseBody::UpstreamConnectError) if head.status == 502 => {
-            (Some("UPE"), Finding::default().say("The server's answer was not valid HTTP.".to_owned()))
-        }
-        Some(ResponseBody::UpstreamConnectError) => cuts::explain_answer(case, writer),
-        Some(ResponseBody::Other) | None => other(case, head, writer),
+    let finding = match replies::find_by_phrase(head.status, head.body) {
+        Some(row) => by_phrase(case, row, writer),
+        None => by_route(case, head, writer).unwrap_or_else(|| local_reply::explain_head(case, head, writer)),
     };
-    Some(Finding { written_by: writer, response_flag: flag, ended_at: finding.ended_at.or(writer), ..finding })
+    Some(Finding { written_by: writer, ended_at: finding.ended_at.or(writer), ..finding })
+}
+
+/// Explains an answer that has the phrase of this row.
+fn by_phrase(case: &Case<'_>, row: &LocalReply, writer: Option<Component>) -> Finding {
+    let by = writer.unwrap_or(Component::DestinationProxy);
+    let Naming::Traced(inquiry) = row.naming else { return local_reply::name(case, row, by) };
+    let finding = match inquiry {
+        Inquiry::Pool => overflow(case, by),
+        Inquiry::Endpoints => no_healthy_upstream(case, by),
+        Inquiry::Timeout => network::by_network(case).unwrap_or_else(|| route_timeout(case, by)),
+        Inquiry::IdleTimeout => stream_timeout(case, by),
+        Inquiry::Connect => connects::explain(case, writer),
+        Inquiry::Protocol => Finding::new(Reason::InvalidResponse, Component::Application),
+        Inquiry::Cut => {
+            let (response_flag, finding) = cuts::explain_answer(case, writer);
+            let mismatch = finding.reason.is_none().then(|| local_reply::explain_grpc_over_http1(case)).flatten();
+            return Finding { response_flag, ..mismatch.unwrap_or(finding) };
+        }
+    };
+    Finding { response_flag: row.flag, ..finding }
 }
 
 fn find_hidden_headers(case: &Case<'_>) -> HiddenHeaders {
@@ -93,10 +104,10 @@ fn find_proxies(case: &Case<'_>, head: HttpResponse) -> Vec<Proxy> {
     let mut proxies = Vec::new();
     if case.is_at_gateway {
         let on_route = Proxy::on_route(Component::SourceProxy, case.outcomes.iter(), head);
-        proxies.push(Proxy { can_deny: true, ..on_route });
+        proxies.push(Proxy { features: Features::ALL, ..on_route });
         // A gateway with unknown routes can have any Envoy behind it.
         if case.outcomes.is_empty() {
-            return vec![proxies[0], Proxy { can_route: false, ..Proxy::at(Component::DestinationProxy) }];
+            return vec![proxies[0], Proxy::at(Component::DestinationProxy).without([Feature::Routes])];
         }
     } else if any(|outcome| outcome.path.by_waypoint) {
         proxies.push(Proxy::on_route(Component::Waypoint, case.outcomes.iter(), head));
@@ -119,16 +130,13 @@ fn find_proxies(case: &Case<'_>, head: HttpResponse) -> Vec<Proxy> {
         proxies.extend([at_server; 2]);
     } else if has_sidecar {
         // Behind another proxy, only the body points to this one. So the facts must have the object that it needs.
-        let is_nearest = proxies.is_empty();
-        let (can_deny, can_overflow) = (is_nearest || any(can_deny), is_nearest || case.limits.pool.is_some());
-        proxies.push(Proxy { can_route: false, can_deny, can_overflow, ..at_server });
+        let optional = [Feature::Pool, Feature::Policy, Feature::TokenRule, Feature::Provider, Feature::Extension];
+        let is_lacking =
+            |own: &Feature| !proxies.is_empty() && !local_reply::has_feature(case, at_server.component, *own);
+        let sidecar = at_server.without([Feature::Routes]).without(optional.into_iter().filter(is_lacking));
+        proxies.push(sidecar);
     }
     proxies
-}
-
-fn can_deny(outcome: &Outcome) -> bool {
-    let is_policy = |caveat: &Caveat| matches!(caveat, Caveat::AuthorizationPolicy { .. } | Caveat::WaypointPolicy(_));
-    outcome.reason == Reason::AuthorizationDenied || outcome.caveats.iter().any(is_policy)
 }
 
 pub(super) fn app_error(case: &Case<'_>, shown: Option<Related<'_>>) -> Finding {
@@ -161,6 +169,13 @@ pub(super) fn route_timeout(case: &Case<'_>, by: Component) -> Finding {
     // With retries, the request can take several times the timeout of one try.
     let setting = match matching_timeout(case).or(all.first().filter(|_| all.len() == 1)) {
         Some(Setting { value, source }) => format!("A timeout of {} is set in {source}.", Time(*value)),
+        None if case.is_at_gateway && case.outcomes.is_empty() => {
+            "Only the daemon on the gateway's node has the routes with their timeouts.".to_owned()
+        }
+        None if all.len() > 1 => {
+            let sources: Vec<&str> = all.iter().take(3).map(|timeout| &*timeout.source).collect();
+            format!("Timeouts are set in several routes, such as {}.", sources.join(" and "))
+        }
         None => "No known route has this timeout; a client can set one itself, by the header `grpc-timeout` or \
                  `x-envoy-upstream-rq-timeout-ms`."
             .to_owned(),
@@ -208,33 +223,16 @@ fn no_healthy_upstream(case: &Case<'_>, by: Component) -> Finding {
     finding.cause(Cause::OutliersEjected).say(format!("The `outlierDetection` is in {source}.")).say(errors)
 }
 
-/// Explains a proxy's answer without a known phrase.
-fn other(case: &Case<'_>, head: HttpResponse, writer: Option<Component>) -> (Option<&'static str>, Finding) {
-    let by = writer.unwrap_or(Component::DestinationProxy);
-    let is_own = writer.is_some_and(|writer| writer != Component::DestinationProxy);
-    if let Some(outcome) =
-        case.outcomes.iter().find(|outcome| is_own && outcome.path.proxy_answers == Some(head.status))
-    {
-        let flag = match outcome.reason {
-            reason if case.is_at_gateway => reason.response_flag(outcome.causes.first().copied()),
-            Reason::NoRoute => Some("NR"),
-            Reason::NoHealthyUpstream if head.empty_body == Some(true) => Some("NC"),
-            _ => None,
-        };
-        let finding = Finding::new(outcome.reason, by).cause(outcome.causes.first().copied());
-        return (flag, Finding { is_simulated: true, ..finding });
-    }
-    let mut caveats = case.outcomes.iter().flat_map(|outcome| &outcome.caveats);
-    let finding = match head.status {
-        401 if caveats.any(|caveat| matches!(caveat, Caveat::UnknownToken { .. })) => {
-            Finding::new(Reason::TokenRefused, by)
-        }
-        426 => {
-            let (reason, cause) = (Reason::NotHttpOnHttpPort, Some(Cause::Http10));
-            return (reason.response_flag(cause), Finding::new(reason, by).cause(cause));
-        }
-        400 | 413 | 431 => Finding::new(Reason::NotHttpOnHttpPort, by).cause(Cause::InvalidRequest),
-        _ => by_configuration(case).unwrap_or_default(),
+/// Explains a proxy's answer without a phrase by a simulated route that prescribes its status.
+fn by_route(case: &Case<'_>, head: HttpResponse, writer: Option<Component>) -> Option<Finding> {
+    let by = writer.filter(|writer| *writer != Component::DestinationProxy)?;
+    let outcome = case.outcomes.iter().find(|outcome| outcome.path.proxy_answers == Some(head.status))?;
+    let cause = outcome.causes.first().copied();
+    let response_flag = match outcome.reason {
+        reason if case.is_at_gateway || cause == Some(Cause::FaultInjected) => reason.response_flag(cause),
+        Reason::NoRoute => Some("NR"),
+        Reason::NoHealthyUpstream if head.empty_body == Some(true) => Some("NC"),
+        _ => None,
     };
-    (None, finding)
+    Some(Finding { is_simulated: true, response_flag, ..Finding::new(outcome.reason, by).cause(cause) })
 }

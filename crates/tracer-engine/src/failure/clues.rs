@@ -1,15 +1,15 @@
 //! What the sockets around a failure showed. A proxy's connection to another pod or to its application can serve many
 //! flows, so it belongs to a failure only by its pod and its time.
 
+use super::local_reply::Disguises;
 use super::sign::{Ending, Sighting, Sign, Vantage, failed_handshake};
 use crate::evidence::NO_SOCKET;
 use crate::flow::{Side, SocketRole, SocketView};
 use crate::record::LegKind;
 use crate::socket::{
-    AnswerError, Close, ConnectError, ConntrackFull, Direction, DroppedSegment, HttpResponse, Payload, ResponseBody,
+    AnswerError, Close, ConnectError, ConntrackFull, Direction, DroppedSegment, HttpResponse, Protocol, ResponseBody,
     Segment, SocketChange, SocketEvent,
 };
-use crate::writer::shows_hidden_service_time;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -40,6 +40,10 @@ pub(super) enum ClueKind {
     SynDropped,
     /// This side ended the TLS handshake.
     HandshakeFailed(Side),
+    /// The server answered a ClientHello with something else than TLS.
+    AnsweredInPlaintext,
+    /// The server closed without any answer to a ClientHello.
+    HelloUnanswered,
     Ended {
         by: Side,
         is_open: bool,
@@ -69,6 +73,15 @@ pub(super) struct InboundClient {
     pub is_on_this_node: bool,
     open: u32,
     closed_at: Ktime,
+}
+
+/// What the facts and the flow add to the event of a socket.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EventContext {
+    pub is_of_gateway: bool,
+    /// Whether the event is a plaintext answer to a ClientHello.
+    pub is_plaintext_answer: bool,
+    pub disguises: Disguises,
 }
 
 #[derive(Debug, Default)]
@@ -106,7 +119,8 @@ const IDLE_RETENTION: Duration = Duration::from_hours(2);
 const ISTIOD_PORTS: [u16; 2] = [15010, 15012];
 
 impl ClueTable {
-    pub(super) fn note_socket(&mut self, event: &SocketEvent, view: &SocketView, is_of_gateway: bool) {
+    pub(super) fn note_socket(&mut self, event: &SocketEvent, view: &SocketView, context: EventContext) {
+        let EventContext { is_of_gateway, is_plaintext_answer, disguises } = context;
         let SocketEvent { at, socket, change } = event;
         if ISTIOD_PORTS.contains(&socket.remote.port) {
             return self.note_istiod(event);
@@ -124,10 +138,8 @@ impl ClueTable {
                     self.add_of_leg(event, view, ClueKind::GatewayTimedOut, None);
                 }
             }
-            SocketChange::FirstBytes { direction, payload: Payload::HttpResponse(head) }
-                if shows_hidden_service_time(*head) && (*direction == Direction::Received || is_to_client) =>
-            {
-                insert_bounded(&mut self.without_relay_header, socket.local.ip, *at);
+            SocketChange::FirstBytes { .. } if is_plaintext_answer && view.role == SocketRole::Proxy => {
+                self.add_of_leg(event, view, ClueKind::AnsweredInPlaintext, None);
             }
             SocketChange::ConnectFailed { error, .. } => {
                 self.add_of_leg(event, view, ClueKind::ConnectFailed(*error), None);
@@ -138,7 +150,9 @@ impl ClueTable {
             }
             SocketChange::Answered(answer) if view.role == SocketRole::Local => {
                 if let Some(AnswerError::Response { head, .. }) = answer.error
-                    && (head.status >= 500 || head.body.is_some_and(ResponseBody::is_phrase))
+                    && (head.status >= 500
+                        || head.body.is_some_and(ResponseBody::is_phrase)
+                        || disguises.may_be_relayed(head.status))
                 {
                     self.add_of_leg(event, view, ClueKind::AppAnswered { status: head.status, body: head.body }, None);
                 }
@@ -275,6 +289,14 @@ impl ClueTable {
         }
         let Some(ending) = Ending::of(event.at, close, view.side) else { return };
         let is_at_client = view.side == Side::Client;
+        if view.role == SocketRole::Proxy
+            && ending.by == Side::Server
+            && ending.protocol == Protocol::Tls
+            && close.dialogue.is_some_and(|dialogue| dialogue.first_received == 0)
+            && close.opened.is_some()
+        {
+            self.add_of_leg(event, view, ClueKind::HelloUnanswered, None);
+        }
         if ending.by == Side::Server
             && ending.is_reused
             && (!ending.is_open || ending.is_unread)
@@ -396,6 +418,11 @@ impl ClueTable {
     pub(super) fn inbound_clients(&self, pod: IpAddr, at: Ktime) -> impl Iterator<Item = &InboundClient> {
         let clients = self.inbound_clients.get(&pod).into_iter().flat_map(BTreeMap::values);
         clients.filter(move |client| client.open > 0 || client.closed_at >= at)
+    }
+
+    /// Notes that this address has got a forwarded answer without `x-envoy-upstream-service-time`.
+    pub(super) fn note_hidden_service_time(&mut self, client: IpAddr, at: Ktime) {
+        insert_bounded(&mut self.without_relay_header, client, at);
     }
 
     /// Returns whether this client has got a forwarded answer without `x-envoy-upstream-service-time`.

@@ -1,5 +1,6 @@
 //! Explains a request whose proxy got no connection: to the server's pod, or to the application within it.
 
+use super::added_tls;
 use super::case::{Case, Related, has_sidecar};
 use super::clues::ClueKind;
 use super::configuration::by_configuration;
@@ -21,7 +22,7 @@ pub(super) fn explain(case: &Case<'_>, writer: Option<Component>) -> Finding {
     match writer {
         Some(Component::SourceProxy) => upstream().unwrap_or_else(|| {
             Finding::default().say(format!(
-                "The {}'s proxy could not connect, but none of its attempts was seen.",
+                "The {}'s proxy got no working connection, but none of its connects or handshakes was seen to fail.",
                 case.client_noun()
             ))
         }),
@@ -47,8 +48,12 @@ pub(super) fn refused_by_app(case: &Case<'_>, local: Option<Related<'_>>) -> Fin
     Finding { response_flag: Some("UF"), ..finding }
 }
 
-/// Explains a failure by a TLS handshake between the proxies that failed during the request.
+/// Explains a failure by a TLS handshake of the client's proxy that failed during the request.
 pub(super) fn by_handshake(case: &Case<'_>) -> Option<Finding> {
+    added_tls::explain_unanswered(case).or_else(|| by_mesh_handshake(case))
+}
+
+fn by_mesh_handshake(case: &Case<'_>) -> Option<Finding> {
     let mut hops = case.outcomes.iter().filter_map(|outcome| outcome.path.hop.as_ref());
     if !hops.any(|hop| matches!(hop.begins, HopBytes::MeshTls { .. } | HopBytes::Hbone)) {
         return None;

@@ -33,6 +33,8 @@ pub(super) struct Finding {
     pub is_simulated: bool,
     /// Whether only the time connects the failure with its reason.
     pub is_inferred: bool,
+    /// Whether the evidence shows the reason so directly that it replaces the verdict on a first request's flow.
+    pub is_decisive: bool,
     /// Whether later facts cannot change the finding.
     pub is_final: bool,
     pub ended_at: Option<Component>,
@@ -93,6 +95,13 @@ impl Finding {
                 let side = if side == Side::Client { "the client's" } else { "the server's" };
                 (EvidenceKind::Closed, format!("{peer}: {side} proxy ended the TLS handshake with an alert"))
             }
+            ClueKind::AnsweredInPlaintext => {
+                (EvidenceKind::Answer, format!("{peer}: the answer to the proxy's ClientHello was not TLS"))
+            }
+            ClueKind::HelloUnanswered => (
+                EvidenceKind::Closed,
+                format!("{peer}: the server closed without an answer to the proxy's ClientHello"),
+            ),
             ClueKind::Ended { by, is_open } => {
                 let who = match (by, clue.leg) {
                     (Side::Client, _) => "the proxy",

@@ -115,6 +115,7 @@ impl FailureTracker {
         may_wait: bool,
     ) -> Option<Ktime> {
         let id = FlowId(flow.root.key().serial());
+        blame_http10(flow, result);
         let known = Knowledge {
             index,
             timeline: &self.timeline,
@@ -209,6 +210,17 @@ impl FailureTracker {
     }
 }
 
+/// Names HTTP/1.0 as the cause of a call that a sidecar did not route as HTTP. The simulation sees only other bytes.
+fn blame_http10(flow: &FlowView<'_>, result: &mut Classification) {
+    let verdict = &mut result.verdict;
+    if matches!(verdict.reason, Some(Reason::PlaintextToStrict | Reason::Blackhole))
+        && verdict.cause() == Some(Cause::NonHttpOnHttpNamedPort)
+        && flow.root.first_from_client().is_some_and(|first| matches!(first.payload, Payload::Http10 { .. }))
+    {
+        verdict.causes[0] = Cause::Http10;
+    }
+}
+
 /// Returns whether the classifier's verdict leaves open why the request failed.
 fn is_open(result: &Classification, finding: Option<&Finding>) -> bool {
     let has = |kind: EvidenceKind| result.evidence.iter().any(|line| line.kind == kind);
@@ -253,6 +265,11 @@ fn replaces(result: &Classification, seen: &Sighting, finding: &Finding, is_open
         // That a client gave up does not show how far its request came.
         _ if matches!(seen.sign, Sign::Unanswered(_)) => false,
         _ if is_open && finding.reason.is_some() => true,
+        // A simulated rejection of the TLS knows where it ends.
+        _ if finding.is_decisive && verdict.class == Class::Rejected && !matches!(seen.sign, Sign::Answer(_)) => false,
+        reason if finding.is_decisive => {
+            reason != finding.reason || finding.cause.is_some() && finding.cause != verdict.cause()
+        }
         // Behind a waypoint, this node sees nothing that would be better than the classifier's candidates.
         _ if is_open => matches!(seen.sign, Sign::Answer(_)) && finding.written_by != Some(Component::Waypoint),
         Some(reason) if CONNECT_REASONS.contains(&reason) => is_deeper,
@@ -272,6 +289,9 @@ fn adopt(result: &mut Classification, seen: &Sighting, Judgement { finding, mut 
         // The simulation's own rejections are still possible.
         let is_simulated = |reason: Reason| reason.class() == Class::Rejected && !CONNECT_REASONS.contains(&reason);
         verdict.candidates.extend(result.verdict.candidates.iter().filter(|one| is_simulated(one.reason)).cloned());
+    }
+    if seen.sign == Sign::NotTls {
+        verdict.security = result.verdict.security;
     }
     result.verdict = verdict;
     result.ended_at = finding.ended_at;

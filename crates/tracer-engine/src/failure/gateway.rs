@@ -54,7 +54,7 @@ fn display_host(payload: Option<&Payload>) -> Option<Name> {
 
 impl GatewayCall {
     /// Returns one outcome for each route that the call may take, or none if the routes are unknown.
-    fn outcomes(&self) -> &[Outcome] {
+    pub(super) fn outcomes(&self) -> &[Outcome] {
         self.routes.as_ref().map_or(&[], |routes| &routes.outcomes)
     }
 

@@ -3,7 +3,7 @@
 use super::case::Case;
 use super::finding::Finding;
 use super::sign::{Sign, Vantage};
-use super::{answers, connects, cut_answer, cuts, gateway, network, no_answer, old_route};
+use super::{added_tls, answers, connects, cut_answer, cuts, gateway, network, no_answer, old_route};
 use crate::flow::Side;
 use crate::socket::AnswerError;
 
@@ -21,6 +21,7 @@ pub(super) fn judge(case: &Case<'_>) -> Option<Finding> {
         Sign::Hung => network::explain_stall(case)?,
         Sign::StateLost => network::state_lost(case),
         Sign::HandshakeFailed => connects::handshake_failed(case, Side::Client, case.called_pod),
+        Sign::NotTls => added_tls::explain_plaintext_answer(case)?,
         Sign::ConnectFailed(_) => connects::refused_by_app(case, None),
     };
     let mut finding = old_route::blame_old_route(case, finding);

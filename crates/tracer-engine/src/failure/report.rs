@@ -91,6 +91,7 @@ pub(super) fn failure_record(case: &Case<'_>, group: &Group, finding: Finding) -
         evidence: [sign_line(seen, finding.written_by)].into_iter().chain(finding.evidence).chain(assumption).collect(),
         drops: Vec::new(),
         events_lost: 0,
+        proxy_logs: Vec::new(),
         simulation: Simulation { as_of: seen.at, calls, remaining: remaining.into_iter().collect() },
         failure: Some(Box::new(failure)),
         gateway: gateway.map(Box::new),
@@ -208,7 +209,7 @@ fn leg_kind(seen: &Sighting) -> LegKind {
 
 fn outcome(seen: &Sighting) -> FlowOutcome {
     match seen.sign {
-        Sign::Answer(_) | Sign::Hung | Sign::Unknown(_) | Sign::Unanswered(Unanswered::Hanging) => {
+        Sign::Answer(_) | Sign::NotTls | Sign::Hung | Sign::Unknown(_) | Sign::Unanswered(Unanswered::Hanging) => {
             FlowOutcome::Established
         }
         Sign::Cut { reset: true, .. } | Sign::CutAnswer { reset: true } | Sign::StateLost => FlowOutcome::Reset,
@@ -223,7 +224,7 @@ fn outcome(seen: &Sighting) -> FlowOutcome {
 
 fn sign_line(seen: &Sighting, written_by: Option<Component>) -> EvidenceLine {
     let kind = match seen.sign {
-        Sign::Answer(_) | Sign::Unanswered(_) | Sign::Unknown(_) => EvidenceKind::Answer,
+        Sign::Answer(_) | Sign::NotTls | Sign::Unanswered(_) | Sign::Unknown(_) => EvidenceKind::Answer,
         Sign::Cut { .. } | Sign::CutAnswer { .. } | Sign::HandshakeFailed | Sign::GaveUp(_) => EvidenceKind::Closed,
         Sign::Hung => EvidenceKind::Retransmit,
         Sign::StateLost => EvidenceKind::Reset,
@@ -282,6 +283,7 @@ fn describe_sign(seen: &Sighting, written_by: Option<Component>) -> String {
         Sign::GaveUp(_) => format!("no answer, and the gateway closed its connection{after}"),
         Sign::StateLost => "packets without the connection's address translation".to_owned(),
         Sign::HandshakeFailed => "a TLS alert in the handshake".to_owned(),
+        Sign::NotTls => "plaintext in answer to its ClientHello".to_owned(),
         Sign::ConnectFailed(_) => "a refused connect".to_owned(),
     }
 }

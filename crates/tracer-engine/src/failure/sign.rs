@@ -2,10 +2,11 @@
 //! sign. A client that closes or cancels is left to [`super::no_answer`].
 
 use super::gateway::connections::find_expired_timeout;
+use super::local_reply::Disguises;
 use crate::flow::{ReportedVerdict, Side, SocketRole, SocketView, is_sidecar_to_app};
 use crate::socket::{
-    Answer, AnswerError, Close, ConnectError, Crossing, Dialogue, Direction, FinSender, Protocol, Reset, ResponseBody,
-    Socket, SocketChange, SocketEvent, Stall, Unfinished,
+    Answer, AnswerError, Close, ConnectError, Crossing, Dialogue, Direction, FinSender, Protocol, Reset, Socket,
+    SocketChange, SocketEvent, Stall, Unfinished,
 };
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -35,6 +36,8 @@ pub(super) enum Sign {
     StateLost,
     /// The client of an inbound connection ended the TLS handshake with an alert.
     HandshakeFailed,
+    /// The answer to the client's ClientHello was not TLS.
+    NotTls,
     /// A gateway closed its connection to a backend when this timeout of some route had passed.
     GaveUp(Duration),
     /// A connect failed. This is a sign only on a sidecar's socket to its application, and for a whole flow.
@@ -230,14 +233,13 @@ pub(super) fn failed_handshake(close: &Close, side: Side) -> Option<Side> {
 }
 
 impl Sighting {
-    /// Returns the sign that this event shows, if it shows one. `may_hide_server` is set if some proxy hides the header
-    /// `server`.
-    pub(super) fn of(event: &SocketEvent, view: &SocketView, may_hide_server: bool) -> Option<Self> {
+    /// Returns the sign that this event shows, if it shows one.
+    pub(super) fn of(event: &SocketEvent, view: &SocketView, disguises: Disguises) -> Option<Self> {
         let speaks_for_client = Self::speaks_for_client(event, view);
         let is_local = speaks_for_client && !view.is_primary;
         let new = |sign| Self::new(event, view, sign);
         match &event.change {
-            SocketChange::Answered(answer) if speaks_for_client => Self::of_answer(answer, view, may_hide_server, new),
+            SocketChange::Answered(answer) if speaks_for_client => Self::of_answer(answer, view, disguises, new),
             SocketChange::StatusUnknown if speaks_for_client => {
                 Some(Self { count: 0, ..new(Sign::Unknown(GapKind::GrpcStatus)) })
             }
@@ -312,20 +314,11 @@ impl Sighting {
         }
     }
 
-    fn of_answer(
-        answer: &Answer,
-        view: &SocketView,
-        may_hide_server: bool,
-        new: impl Fn(Sign) -> Self,
-    ) -> Option<Self> {
+    fn of_answer(answer: &Answer, view: &SocketView, disguises: Disguises, new: impl Fn(Sign) -> Self) -> Option<Self> {
         let error =
             answer.error.filter(|_| (answer.direction == Direction::Received) == (view.side == Side::Client))?;
         let count = match error {
-            AnswerError::Response { head, .. } => {
-                let may_be_envoy = head.envoy || may_hide_server && view.is_primary;
-                let may_be_by_proxy = may_be_envoy && head.upstream_service_time == Some(false);
-                u64::from(head.status >= 500 || may_be_by_proxy || head.body.is_some_and(ResponseBody::is_phrase))
-            }
+            AnswerError::Response { head, .. } => u64::from(disguises.may_be_failure(head, view.is_primary)),
             // UNKNOWN, INTERNAL, UNAVAILABLE and DATA_LOSS. The other statuses blame the call, like a 4xx.
             AnswerError::Trailers { grpc_status } => u64::from(matches!(grpc_status, 2 | 13..=15)),
             AnswerError::StreamReset(_) | AnswerError::StreamCut(_) => 1,

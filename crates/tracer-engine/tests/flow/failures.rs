@@ -550,7 +550,12 @@ fn each_row_has_a_text() {
 #[test]
 fn reports_a_request_that_a_proxy_rejects() {
     let cluster = cluster().headless("search/web", &[("es-0", "10.244.1.20")], &[("http", 9200, 9200)]);
-    for status in [400, 431] {
+    for (status, reason, cause) in [
+        (400, Reason::NotHttpOnHttpPort, Cause::InvalidRequest),
+        (426, Reason::NotHttpOnHttpPort, Cause::Http10),
+        (413, Reason::RequestTooLarge, Cause::BodyTooLarge),
+        (431, Reason::RequestTooLarge, Cause::HeadersTooLarge),
+    ] {
         let mut lab = Lab::new(cluster.clone());
         let mut app = lab.connect_captured(WEB, "10.244.1.20:9200");
         lab.wire.send(&mut app, Sender::Client, &payloads::http("web.search"));
@@ -559,7 +564,7 @@ fn reports_a_request_that_a_proxy_rejects() {
         let records = lab.records_of(&[WEB]);
         let [flow] = flows(&records)[..] else { panic!("{records:#?}") };
         let named = (flow.verdict.reason, flow.verdict.cause());
-        assert_eq!(named, (Some(Reason::NotHttpOnHttpPort), Some(Cause::InvalidRequest)), "{status}: {flow:#?}");
+        assert_eq!(named, (Some(reason), Some(cause)), "{status}: {flow:#?}");
     }
 }
 

@@ -211,6 +211,25 @@ fn judges_the_answers_of_a_gateway_by_its_routes() {
 }
 
 #[test]
+fn a_routes_fixed_success_does_not_hide_the_gateways_later_errors() {
+    for (is_fixed, expected) in [(true, Some(Component::Gateway)), (false, None)] {
+        let mut cluster = cluster_with_routes("HTTP");
+        if let Some(Fact::VirtualService(routes)) = cluster.facts.last_mut().filter(|_| is_fixed) {
+            routes.http[0].response = Some(200);
+        }
+        let mut lab = Lab::new(cluster);
+        let mut conn = open(&mut lab, outsider(1), &payloads::http("shop.example"));
+        lab.wire.send(&mut conn, Sender::Server, &Payload::HttpResponse(own_answer(200, Some(ResponseBody::Other))));
+        let mut conn = open(&mut lab, outsider(2), &payloads::http("shop.example"));
+        answer(&mut lab, &mut conn, own_answer(503, None), true);
+        let records = lab.records_of(&[GATEWAY]);
+        let writers: Vec<_> =
+            flows(&records).iter().filter_map(|flow| Some(flow.failure.as_ref()?.written_by)).collect();
+        assert_eq!(writers, [expected], "{records:#?}");
+    }
+}
+
+#[test]
 fn a_stream_that_is_closed_unanswered_may_be_denied() {
     let cluster = || cluster_with_routes("TCP");
     for (cluster, closer, expected) in [

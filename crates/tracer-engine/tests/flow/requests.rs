@@ -5,6 +5,7 @@ mod changes;
 mod cut_answers;
 mod first;
 mod no_answer;
+mod replies;
 mod traps;
 
 use crate::lab::{Cluster, Lab, endpoint, flows, ip, key};

@@ -61,6 +61,9 @@ pub(super) fn describe_case(
             .and_then(|pod| describe_init_container(pod, reason))
             .unwrap_or_default();
     }
+    if !knows_request && cause.is_some_and(Cause::needs_request) {
+        return CaseTexts::default();
+    }
     if let Some((call, outcome)) = find_gateway_leg(index, rejected, outcomes) {
         let context = FixContext::new(index, &call, &outcome, as_of);
         return gateways::describe_at_gateway(&context, cause, knows_request).unwrap_or_default();

@@ -88,7 +88,7 @@ fn describe_ports(service: &RegistryService, ports: &[&RegistryPort]) -> String 
 /// affected. Otherwise, the proposal changes the top-level `trafficPolicy.tls`. This affects two kinds of ports:
 /// - ports without an entry in `portLevelSettings`
 /// - load-balanced ports whose entry does not set `tls` (see Istio's `trafficPolicyTLSModeForPort`)
-fn affected_ports<'a>(
+pub(super) fn affected_ports<'a>(
     scope: &ProxyScope<'a>,
     rule: &DestinationRule,
     service: &'a Arc<RegistryService>,

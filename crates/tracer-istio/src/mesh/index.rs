@@ -485,7 +485,7 @@ impl Index {
     }
 
     /// Returns whether any EnvoyFilter, WasmPlugin or TrafficExtension exists.
-    pub(crate) fn has_extensions(&self) -> bool {
+    pub fn has_extensions(&self) -> bool {
         self.envoy_filters.len() + self.wasm_plugins.len() + self.traffic_extensions.len() > 0
     }
 

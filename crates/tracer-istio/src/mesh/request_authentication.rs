@@ -28,7 +28,7 @@ enum FoundToken<'a> {
 
 /// Returns the RequestAuthentications that select a workload, from the root namespace and from the workload's own
 /// namespace.
-pub(crate) fn find_policies<'a>(
+pub fn find_policies<'a>(
     index: &'a Index,
     mesh: &'a MeshConfig,
     namespace: &'a Name,

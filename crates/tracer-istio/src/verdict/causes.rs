@@ -8,6 +8,26 @@ impl Cause {
     pub const fn is_predictable(self) -> bool {
         use Cause as C;
         !matches!(self, C::OutliersEjected | C::HostUnknown | C::ConnectionTooOld | C::MtlsNotPushed | C::InitContainer)
+            && !self.needs_request()
+    }
+
+    /// Returns whether this cause lies in a part of the request that no record has. The simulation of an observed call
+    /// cannot repeat it, and no change of a route repairs it.
+    pub const fn needs_request(self) -> bool {
+        use Cause as C;
+        matches!(
+            self,
+            C::InvalidRequest
+                | C::Http10
+                | C::TokenExpired
+                | C::TokenNotYetValid
+                | C::TokenMissing
+                | C::TokenMalformed
+                | C::IssuerUnknown
+                | C::AudienceRefused
+                | C::SignatureUnverified
+                | C::ExternalService
+        )
     }
 
     /// Returns whether a call with this cause fails although no route of the mesh is at fault.
@@ -30,6 +50,63 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
     NotHttpOnHttpPort / Http10:
         "The client sent HTTP/1.0, so the first proxy that reads HTTP answered 426."
         "Let the client send HTTP/1.1 (in nginx, `proxy_http_version 1.1`), or set `ISTIO_META_HTTP10: \"1\"` in the `proxyMetadata` of that proxy.",
+    PlaintextToStrict | Blackhole / Http10:
+        "The client sent HTTP/1.0, which its proxy does not route as HTTP, so the connection found no route with mutual TLS and was closed."
+        "Let the client send HTTP/1.1 (in nginx, `proxy_http_version 1.1`), or set `ISTIO_META_HTTP10: \"1\"` in the `proxyMetadata` of the client's pod.",
+    RequestTooLarge / HeadersTooLarge:
+        "The request's headers are too large or too many for a proxy on the way, so it answered 431; by default, Envoy allows 60 KiB with the path, and 100 headers."
+        "Find the header that has grown, often a cookie or a token, or raise `max_request_headers_kb` or `max_headers_count` with an EnvoyFilter on every proxy of the way.",
+    RequestTooLarge / BodyTooLarge:
+        "A proxy on the way must buffer the request's body for a filter or a retry, and the body is too large for that buffer."
+        "Send a smaller body, or raise the limit: `max_request_bytes` of a buffer filter, `includeRequestBodyInCheck` of an authorization provider, or the listener's `per_connection_buffer_limit_bytes`.",
+    TokenRefused / TokenExpired:
+        "The request's token (JWT) has expired, so the proxy that checks it answered 401."
+        "Make the client renew its token before it expires; if new tokens are refused too, compare the clocks of the issuer and of the proxy's node.",
+    TokenRefused / TokenNotYetValid:
+        "The request's token (JWT) is not valid yet, so the proxy that checks it answered 401."
+        "Compare the clocks of the issuer and of the proxy's node with the token's claim `nbf`.",
+    TokenRefused / TokenMissing:
+        "The request has no token (JWT) although one is required, so the proxy that checks it answered 401."
+        "Send the token in the header, parameter or cookie that the RequestAuthentication names.",
+    TokenRefused / TokenMalformed:
+        "The request's token is not a well-formed JWT, so the proxy that checks it answered 401."
+        "Send a signed JWT; an opaque token or an API key needs another header than the one that the RequestAuthentication reads.",
+    TokenRefused / IssuerUnknown:
+        "No RequestAuthentication has the issuer of the request's token (JWT), so the proxy that checks it answered 401."
+        "Compare the token's claim `iss` with `issuer` in the `jwtRules`, including a trailing slash.",
+    TokenRefused / AudienceRefused:
+        "The request's token (JWT) is meant for another audience, so the proxy that checks it answered 403."
+        "Request the token for one of the `audiences` in the `jwtRules`.",
+    TokenRefused / SignatureUnverified:
+        "The proxy has no key that verifies the request's token (JWT), so it answered 401."
+        "Check whether the issuer has changed its keys, and in istiod's log whether it can fetch the `jwksUri`; until it can, all tokens are refused.",
+    AuthorizationDenied / ExternalService:
+        "An AuthorizationPolicy with the action CUSTOM asks an external authorization service, which denied the request or did not answer."
+        "Check whether that service runs and the proxy reaches it, and read its decision in its log.",
+    RateLimited / LocalLimit:
+        "A proxy's own rate limit had no tokens left, so that proxy answered the request itself."
+        "Make the client send fewer requests and back off, or raise the `token_bucket` in the EnvoyFilter; it counts for each proxy alone.",
+    RateLimited / GlobalLimit:
+        "The rate limit service reported the request as over its limit, so the proxy that asked it answered the request itself."
+        "Make the client send fewer requests and back off, or raise the limit in the configuration of the rate limit service.",
+    CircuitBreakerOpen / LoadShed:
+        "A proxy on the way shed load, and answered 503 without sending the request."
+        "Check the proxy's memory and connections, and whether an EnvoyFilter or a runtime value makes it drop requests.",
+    RouteTimeout / StreamDuration:
+        "The request lasted longer than the deadline of its gRPC client, or than a proxy allows for a whole stream, so that proxy ended it."
+        "Check why the application is slow, or raise the client's deadline, `httpMaxStreamDuration` in the proxy's `connectionSettings`, or the `max_stream_duration` of an EnvoyFilter.",
+    RouteTimeout / RequestUnfinished:
+        "The client did not finish sending its request in time, so a proxy on the way answered 408."
+        "Check why the client sends slowly, or raise `httpRequestTimeout` or `httpRequestHeadersTimeout` in the proxy's `connectionSettings`.",
+    TlsToPlaintextPort / DestinationRule:
+        "A DestinationRule makes the client's proxy add TLS, but the server does not speak TLS on this port and answered in plaintext."
+        "If the server speaks TLS on another port, lead the call there with `targetPort`; otherwise limit the `tls` of the DestinationRule with `portLevelSettings` to the ports that speak it, so that this one gets plaintext.",
+    TlsToPlaintextPort / AppTls:
+        "The application began TLS, but the server does not speak TLS on this port and answered in plaintext."
+        "Correct the scheme or the port in the client: call the port on which the server speaks TLS, or send plaintext to this one.",
+    TlsOriginationFailed / CertificateRefused:
+        "The client's proxy adds TLS, and did not accept the server's certificate."
+        "Compare the certificate's issuer, names and validity with `caCertificates`, `subjectAltNames` and `sni` in the `tls` of the DestinationRule.",
     AnsweredByRoute / FaultInjected:
         "The route has a `fault.abort`, so a proxy on the way answered the request itself."
         "If the fault is left over from a test, remove it from the VirtualService.",
@@ -109,8 +186,8 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "A DestinationRule, or `outboundTrafficPolicy.tls` in the mesh configuration, makes the client's proxy use TLS without a mesh certificate, but the destination requires one."
         "If the cause is a DestinationRule, set `trafficPolicy.tls.mode: ISTIO_MUTUAL` in it; if the cause is the mesh configuration, send a Host that has a route." MutualTls,
     NotHttpOnHttpPort / InvalidRequest:
-        "Envoy does not accept the Host, the method or the headers of this HTTP request, so a proxy answered 400 or 431."
-        "Send exactly one Host header, with a name or an address and at most a port, and check the request's method and headers.",
+        "Envoy does not accept the Host, the method, the path or the headers of this HTTP request, so a proxy answered it itself."
+        "Send exactly one Host header, with a name or an address and at most a port, and check the request's method, path and headers.",
     MtlsNotTerminated / WorkloadPolicyIgnoredByClient:
         "A policy for the workload or port disables mutual TLS, but clients follow the mode of the namespace and still use mutual TLS."
         "Set `portLevelMtls` to PERMISSIVE for this port in that policy, or add a DestinationRule with `tls.mode: DISABLE` for this host and port, so that clients send plaintext." MutualTls,

@@ -92,6 +92,14 @@ impl Reason {
         ROWS[self as usize].origin
     }
 
+    /// Returns the origin of a verdict with this cause. The form of a request is the client's choice each time.
+    pub const fn origin_with(self, cause: Option<Cause>) -> Origin {
+        match cause {
+            Some(Cause::Http10 | Cause::InvalidRequest) => Origin::Request,
+            _ => self.origin(),
+        }
+    }
+
     /// Returns whether the facts alone can lead to this reason. The other reasons need evidence from the kernel.
     pub fn is_predictable(self) -> bool {
         ROWS[self as usize].basis == Basis::Predicted
@@ -155,6 +163,7 @@ const ZTUNNEL: &str = "istioctl ztunnel-config workloads | grep IP   # PROTOCOL:
 const OUTBOUND_POLICY: &str =
     "kubectl get configmap istio -n istio-system -o yaml | grep -A2 outboundTrafficPolicy; kubectl get sidecar -A";
 const RULES: &str = "kubectl get destinationrule -A -o yaml";
+const ENVOY_FILTERS: &str = "kubectl get envoyfilter,wasmplugin -A -o yaml";
 const PROXY_STATUS: &str = "istioctl proxy-status   # whether the proxies have the latest configuration";
 const STOPPED_PODS: &str = "kubectl get events -A --field-selector reason=Killing";
 
@@ -267,6 +276,36 @@ reasons! {
         "Check the `tls` of the DestinationRule."
         log "Source: `400 - via_upstream` (`The plain HTTP request was sent to HTTPS port`), or `503 UC`.",
         confirm [CLUSTERS];
+    TlsToPlaintextPort = "tls-to-plaintext-port": Rejected, Configuration, Observed, alerts [Rejected], traits [WorkingRoute]
+        "The client's side began TLS, but the server does not speak TLS on this port and answered in plaintext."
+        "Call the port on which the server speaks TLS, or let the client's side send plaintext to this one."
+        log "Source, if its proxy adds the TLS: `503 URX,UF` (HTTP) or `0 UF,URX` (TCP) with `TLS_error…WRONG_VERSION_NUMBER`. Otherwise no flag, and the client reports `wrong version number`.",
+        confirm [CLUSTERS, RULES, CLIENT_LOG];
+    TlsOriginationFailed = "tls-origination-failed": Rejected, Configuration, Observed, alerts [Rejected], traits [WorkingRoute]
+        "The client's proxy adds TLS, and the server ended the handshake."
+        "Check whether the server speaks TLS on this port, and whether it needs another `sni` or a client certificate in the `tls` of the DestinationRule."
+        log "Source: `503 URX,UF` (HTTP) or `0 UF,URX` (TCP), with an upstream transport failure `TLS_error…` if the server sent an alert.",
+        confirm [CLUSTERS, RULES, CLIENT_LOG];
+    RequestTooLarge = "request-too-large": Rejected, Request, Observed, alerts [Failed], traits [WorkingRoute]
+        "The request exceeds a size limit of a proxy on the way, so that proxy answered it itself."
+        "Send a smaller request, or raise the limit with an EnvoyFilter."
+        log "The proxy that answered: `431 DPE http1.headers_too_large`, `431 DPE http1.too_many_headers` or `413 - request_payload_too_large`.",
+        confirm [CLIENT_LOG, SERVER_LOG];
+    RateLimited = "rate-limited": Rejected, Runtime, Observed, alerts [Failed], traits [WorkingRoute]
+        "The client exceeded a rate limit, so a proxy on the way answered the request itself."
+        "Make the client send fewer requests and back off, or raise the limit if its rate is normal."
+        log "The proxy that answered: `429 RL local_rate_limited` or `429 RL request_rate_limited`.",
+        confirm [ENVOY_FILTERS, CLIENT_LOG, SERVER_LOG];
+    AnsweredByFilter = "answered-by-filter": Rejected, Request, Observed, alerts [Failed], traits [WorkingRoute]
+        "A filter that an EnvoyFilter or a plugin has added to a proxy answered the request itself."
+        "Read the proxy's access log, whose field for details names the filter, and check that filter's settings and the services that it calls."
+        log "The proxy that answered: details such as `csrf_origin_mismatch`, `lua_response` or `rate_limiter_error`.",
+        confirm [ENVOY_FILTERS, CLIENT_LOG, SERVER_LOG];
+    InvalidResponse = "invalid-response": Rejected, Runtime, Observed, alerts [Failed], traits [WorkingRoute]
+        "The server's answer was not valid HTTP, so the proxy that read it answered 502."
+        "Check the server's answer for a malformed status line, illegal or too many headers and a wrong length, and whether the Service declares the protocol that the server speaks."
+        log "The last proxy before the server: `502 UPE upstream_reset_before_response_started{protocol_error}`.",
+        confirm [SERVER_LOG, CLIENT_LOG];
     IdentityMismatch = "identity-mismatch": Rejected, Configuration, Predicted, alerts [Rejected], traits []
         "The Host header names a Service, but the destination pod runs as a different service account than all endpoints of that Service, so the client's proxy closed the connection."
         "Connect to a pod of that Service, or send the name of the pod's own Service as Host."

@@ -65,6 +65,32 @@ const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 40] = [
     (Reason::Dropped, Some(Cause::ConntrackFull)),
 ];
 
+/// The reasons and causes that `tests/flow/requests/replies.rs` of the engine covers.
+const TESTED_WITH_REPLIES: &[(Reason, Option<Cause>)] = &[
+    (Reason::PlaintextToStrict, Some(Cause::Http10)),
+    (Reason::Blackhole, Some(Cause::Http10)),
+    (Reason::RequestTooLarge, Some(Cause::HeadersTooLarge)),
+    (Reason::RequestTooLarge, Some(Cause::BodyTooLarge)),
+    (Reason::TokenRefused, Some(Cause::TokenExpired)),
+    (Reason::TokenRefused, Some(Cause::TokenNotYetValid)),
+    (Reason::TokenRefused, Some(Cause::TokenMissing)),
+    (Reason::TokenRefused, Some(Cause::TokenMalformed)),
+    (Reason::TokenRefused, Some(Cause::IssuerUnknown)),
+    (Reason::TokenRefused, Some(Cause::AudienceRefused)),
+    (Reason::TokenRefused, Some(Cause::SignatureUnverified)),
+    (Reason::AuthorizationDenied, Some(Cause::ExternalService)),
+    (Reason::RateLimited, Some(Cause::LocalLimit)),
+    (Reason::RateLimited, Some(Cause::GlobalLimit)),
+    (Reason::CircuitBreakerOpen, Some(Cause::LoadShed)),
+    (Reason::RouteTimeout, Some(Cause::StreamDuration)),
+    (Reason::RouteTimeout, Some(Cause::RequestUnfinished)),
+    (Reason::TlsToPlaintextPort, Some(Cause::DestinationRule)),
+    (Reason::TlsToPlaintextPort, Some(Cause::AppTls)),
+    (Reason::TlsOriginationFailed, Some(Cause::CertificateRefused)),
+    (Reason::AnsweredByFilter, None),
+    (Reason::InvalidResponse, None),
+];
+
 const POD: &str = "10.0.0.2:9000";
 const IP: &str = "10.0.0.2";
 const NODE_PORT: &str = "192.0.2.1:30080";
@@ -386,8 +412,12 @@ fn leads_to_the_reason_and_cause_of_each_row() {
 
 #[test]
 fn covers_every_reason_and_cause() {
-    let covered: BTreeSet<(Reason, Option<Cause>)> =
-        ROWS.iter().map(|(reason, cause, _)| (*reason, *cause)).chain(TESTED_WITH_EVENTS).collect();
+    let covered: BTreeSet<(Reason, Option<Cause>)> = ROWS
+        .iter()
+        .map(|(reason, cause, _)| (*reason, *cause))
+        .chain(TESTED_WITH_EVENTS)
+        .chain(TESTED_WITH_REPLIES.iter().copied())
+        .collect();
     // `walk` never returns the cause `ConfigurationTooNew`. `tests/flow/late_facts.rs` tests this cause.
     // The tests of `explain` cover the reasons and causes of gateways, and demand a case for each of them.
     let is_here = |reason: Reason, cause: Option<Cause>| {

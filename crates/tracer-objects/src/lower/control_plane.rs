@@ -147,6 +147,8 @@ fn lower_mesh_config(config: &object::MeshConfig, values: &mut ValueParser) -> f
         extension_providers,
         h2_upgrade_policy,
         path_normalization,
+        access_log_file,
+        default_providers,
         unread,
         unsimulated: _,
     } = config;
@@ -195,6 +197,7 @@ fn lower_mesh_config(config: &object::MeshConfig, values: &mut ValueParser) -> f
             proxy: lower_proxy_config(default_config),
             pool: connection_pool.as_deref().map(lower_pool),
             has_outlier_detection: outlier_detection.is_some(),
+            has_access_log: !access_log_file.is_empty() || !default_providers.access_logging.is_empty(),
         },
         authorization_providers: extension_providers.iter().filter_map(lower_authorization_provider).collect(),
     }

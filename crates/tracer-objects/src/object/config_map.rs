@@ -47,10 +47,15 @@ api_structs! {
         extension_providers: Vec<ExtensionProvider>,
         h2_upgrade_policy: String,
         path_normalization: Option<PathNormalization>,
+        access_log_file: String,
+        default_providers: DefaultProviders,
         /// The values that the decoder skipped. mesh-tracer adds this field; it is not a setting of Istio.
         unread: Vec<SkippedValue>,
         /// The settings that are unknown or not simulated. mesh-tracer adds this field too.
         unsimulated: Vec<FieldMark>,
+    }
+    DefaultProviders {
+        access_logging: Vec<String>,
     }
     PathNormalization {
         normalization: String,

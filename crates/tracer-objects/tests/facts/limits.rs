@@ -151,7 +151,10 @@ fn reads_pools_of_rules_sidecars_and_the_mesh() {
     let Fact::MeshConfig(config_map) = taped(&map).0 else { panic!("not a mesh configuration") };
     let config = config_map.config;
     let proxy = ProxySettings { drain: Some(seconds(9)), ..ProxySettings::default() };
-    assert_eq!(config.limits, MeshLimits { proxy, pool: Some(pool), has_outlier_detection: true });
+    assert_eq!(
+        config.limits,
+        MeshLimits { proxy, pool: Some(pool), has_outlier_detection: true, has_access_log: false }
+    );
 }
 
 fn describe(RouteTimeouts { request, per_try }: &RouteTimeouts) -> [String; 2] {

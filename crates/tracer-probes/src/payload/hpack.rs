@@ -11,7 +11,8 @@ use std::sync::LazyLock;
 
 use tracer_engine::socket::ResponseBody;
 
-use super::http::{classify_body, is_envoy};
+use super::http::is_envoy;
+use super::phrases::{RATE_LIMITED_HEADER, classify_body};
 
 /// What is kept of a header field.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -31,10 +32,11 @@ enum Field {
         is_envoy: bool,
     },
     ServiceTime,
+    RateLimited,
 }
 
 /// The names that are read, each with its field for an empty value.
-const NAMES: [(&str, Field); 7] = [
+const NAMES: [(&str, Field); 8] = [
     (":authority", Field::Authority),
     (":status", Field::Status(0)),
     ("content-length", Field::ContentLength { is_zero: false }),
@@ -42,6 +44,7 @@ const NAMES: [(&str, Field); 7] = [
     ("grpc-status", Field::GrpcStatus(None)),
     ("grpc-message", Field::GrpcMessage(None)),
     ("x-envoy-upstream-service-time", Field::ServiceTime),
+    (RATE_LIMITED_HEADER, Field::RateLimited),
 ];
 
 /// The names in Huffman code. Each name has only one encoding, so the bytes can be compared without decoding.
@@ -77,6 +80,7 @@ pub(super) struct Head<'b> {
     pub is_empty: Option<bool>,
     pub is_envoy: Option<bool>,
     pub has_service_time: bool,
+    pub is_rate_limited: bool,
     /// A phrase of Envoy in a field whose name is unknown.
     pub unnamed_phrase: Option<ResponseBody>,
     /// Whether a field could not be read. A field that was not found may be this one.
@@ -178,7 +182,7 @@ impl Field {
         let number = || str::from_utf8(&value.decode()?).ok()?.parse::<u16>().ok();
         let body = || value.decode().filter(|text| !text.is_empty()).map(|text| classify_body(&text));
         match self {
-            Self::Other | Self::Authority | Self::ServiceTime => self,
+            Self::Other | Self::Authority | Self::ServiceTime | Self::RateLimited => self,
             Self::Unknown(_) => Self::Unknown(body().filter(|body| body.is_phrase())),
             Self::Status(_) => Self::Status(number().unwrap_or(0)),
             Self::GrpcStatus(_) => Self::GrpcStatus(number().and_then(|status| status.try_into().ok())),
@@ -201,6 +205,7 @@ impl Head<'_> {
             Field::ContentLength { is_zero } => self.is_empty = self.is_empty.or(Some(is_zero)),
             Field::Server { is_envoy } => self.is_envoy = self.is_envoy.or(Some(is_envoy)),
             Field::ServiceTime => self.has_service_time = true,
+            Field::RateLimited => self.is_rate_limited = true,
         }
     }
 }

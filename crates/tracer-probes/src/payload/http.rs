@@ -1,8 +1,9 @@
 //! Parses HTTP/1 heads (the start line and the headers). From a request, this module takes the host. From a response, it
 //! takes the status and the signs that show which component wrote the response.
 
+use super::phrases::{classify_body, classify_head};
 use httparse::{EMPTY_HEADER, Header};
-use tracer_engine::socket::{AnswerError, HttpResponse, Payload, ResponseBody};
+use tracer_engine::socket::{AnswerError, HttpResponse, Payload};
 use tracer_istio::net::Name;
 
 /// Maximum number of headers to parse: Envoy's default limit.
@@ -18,10 +19,6 @@ const METHODS: [&str; 9] = ["GET", "POST", "PUT", "DELETE", "HEAD", "OPTIONS", "
 /// takes the TCP filter chain. On an HTTP port, Envoy's codec rejects the request. istiod's setting `PILOT_HTTP10`
 /// enables HTTP/1.0, but mesh-tracer does not read this setting.
 const HTTP_1_1: u8 = 1;
-
-// Parts of the body that Envoy writes for a connect error.
-const CONNECT_ERROR: &[u8] = b"upstream connect error or disconnect/reset before headers";
-const CONNECTION_FAILURE: &[u8] = b"connection failure";
 
 /// Parses an HTTP/1.x head. Returns `None` for anything else.
 pub(super) fn parse_http1(bytes: &[u8]) -> Option<Payload> {
@@ -103,12 +100,13 @@ fn parse_response_head(bytes: &[u8]) -> Option<(HttpResponse, Option<usize>)> {
         httparse::Status::Partial => None,
     });
     let upstream_service_time = header_value(head.headers, "x-envoy-upstream-service-time").map(|_| true);
+    let body = length.and_then(|length| bytes.get(length..)).filter(|body| !body.is_empty()).map(classify_body);
     let response = HttpResponse {
         status: head.code?,
         upstream_service_time: upstream_service_time.or(length.map(|_| false)),
         envoy: header_value(head.headers, "server").is_some_and(is_envoy),
         empty_body: header_value(head.headers, "content-length").map(|length| length == b"0"),
-        body: length.and_then(|length| bytes.get(length..)).filter(|body| !body.is_empty()).map(classify_body),
+        body: classify_head(head.code?, body, |name| header_value(head.headers, name)),
     };
     Some((response, length))
 }
@@ -119,38 +117,4 @@ fn header_value<'a>(headers: &[Header<'a>], name: &str) -> Option<&'a [u8]> {
 
 pub(super) fn is_envoy(server: &[u8]) -> bool {
     matches!(server, b"envoy" | b"istio-envoy")
-}
-
-/// Recognizes the bodies that Envoy writes itself.
-pub(super) fn classify_body(bytes: &[u8]) -> ResponseBody {
-    if bytes.starts_with(CONNECT_ERROR) {
-        return classify_connect_error(&bytes[CONNECT_ERROR.len()..]);
-    }
-    if bytes.starts_with(b"no healthy upstream") {
-        return ResponseBody::NoHealthyUpstream;
-    }
-    if bytes.starts_with(b"upstream request timeout") {
-        return ResponseBody::RequestTimeout;
-    }
-    if bytes.starts_with(b"stream timeout") {
-        return ResponseBody::StreamTimeout;
-    }
-    if bytes.starts_with(b"DNS resolution failure") {
-        return ResponseBody::DnsFailure;
-    }
-    if bytes.starts_with(b"RBAC: access denied") { ResponseBody::AccessDenied } else { ResponseBody::Other }
-}
-
-/// Classifies the text that follows `CONNECT_ERROR` in a body. The expected form, with optional parts in brackets:
-/// `. [retried and the latest ]reset reason: [remote |local ]connection failure...`
-fn classify_connect_error(rest: &[u8]) -> ResponseBody {
-    let optional_parts: [&[u8]; 5] = [b". ", b"retried and the latest ", b"reset reason: ", b"remote ", b"local "];
-    let reason = optional_parts.iter().fold(rest, |rest, part| rest.strip_prefix(*part).unwrap_or(rest));
-    if reason.starts_with(CONNECTION_FAILURE) {
-        ResponseBody::UpstreamConnectionFailure
-    } else if reason.starts_with(b"overflow") {
-        ResponseBody::Overflow
-    } else {
-        ResponseBody::UpstreamConnectError
-    }
 }

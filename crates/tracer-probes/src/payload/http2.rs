@@ -6,7 +6,7 @@ use tracer_common::dialogue::frame::{
 use tracer_engine::socket::{AnswerError, HttpResponse, Payload, ResponseBody};
 
 use super::hpack::{DynamicTable, Head};
-use super::http::classify_body;
+use super::phrases::classify_body;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER: usize = 9;
@@ -112,7 +112,11 @@ fn describe_response(status: u16, head: &Head<'_>, headers: &Frame<'_>, mut rest
         upstream_service_time: (head.has_service_time || !head.has_unknown).then_some(head.has_service_time),
         envoy: head.is_envoy == Some(true),
         empty_body: if ends_stream { Some(head.grpc_message.is_none()) } else { head.is_empty },
-        body: head.grpc_message.or_else(|| data.map(classify_body)),
+        body: if head.is_rate_limited {
+            Some(ResponseBody::RateLimited)
+        } else {
+            head.grpc_message.or_else(|| data.map(classify_body))
+        },
     }
 }
 

@@ -243,7 +243,13 @@ mirror_enums! {
     FinSender { This, Peer }
     Protocol { Opaque, Tls, Http1, Http2 }
     Crossing { Unacknowledged, AfterFin }
-    ResponseBody { UpstreamConnectionFailure, UpstreamConnectError, Overflow, RequestTimeout, StreamTimeout, NoHealthyUpstream, DnsFailure, AccessDenied, Other }
+    ResponseBody {
+        UpstreamConnectionFailure, UpstreamConnectError, Overflow, RequestTimeout, StreamTimeout, NoHealthyUpstream,
+        DnsFailure, AccessDenied, FaultAbort, TokenExpired, TokenNotYetValid, TokenMissing,
+        TokenMalformed, IssuerUnknown, AudienceRefused, SignatureUnverified, HeadersTooLarge, PayloadTooLarge,
+        RetryBufferFull, LocalRateLimited, RateLimited, InvalidOrigin, UpstreamDuration, DownstreamDuration,
+        Overloaded, DropOverload, UnconditionalDrop, DnsOverflow, EmptyThenClose, Other,
+    }
 }
 
 impl From<&SocketEvent> for SocketLine {

@@ -91,6 +91,7 @@ pub(crate) fn rejected() -> FlowRecord {
         }],
         drops: vec![DropSummary { reason: "NETFILTER_DROP".into(), count: 1 }],
         events_lost: 0,
+        proxy_logs: Vec::new(),
         failure: None,
         gateway: None,
         simulation: Simulation { as_of: Ktime(0), calls: smallvec![], remaining: smallvec![] },

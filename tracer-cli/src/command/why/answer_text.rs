@@ -209,6 +209,7 @@ impl<'w> AnswerWriter<'w> {
             return Ok(());
         }
         write_wrapped(&format!("To do: {}", problem.remedy), "   ", columns, Some(BOLD), out)?;
+        super::proxy_logs::write_commands(problem, &self.cluster, columns, out)?;
         self.write_caveats(problem, out)
     }
 
@@ -439,6 +440,7 @@ mod tests {
             examples: vec![example],
             explanation: "This explanation does not fit into one line of a narrow terminal.".to_owned(),
             remedy: "This remedy does not fit into one line of a narrow terminal.".to_owned(),
+            proxy_logs: Vec::new(),
             fix: Fix::default(),
             patch_unknown: Some("the daemon no longer has this flow in its backlog of recent records".to_owned()),
             limits: FixLimits::default(),

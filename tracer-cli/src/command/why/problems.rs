@@ -98,7 +98,7 @@ fn to_problem(
     let Series { newest, .. } = explaining.max_by_key(|series| (series.key.has_failure, series.newest.time))?;
     let ProblemKey { class, reason, cause, candidates, ended_at, symptom, connecting, traffic, to, gateway_route: _ } =
         key;
-    let RecordTexts { time: _, id, explanation, remedy, failure, gateway } = newest;
+    let RecordTexts { time: _, id, explanation, remedy, failure, gateway, proxy_logs } = newest;
     let failure = failure.as_deref();
     let has_requests = reports.iter().any(|report| report.kind == ReportKind::FailedRequests);
     // Only the client's node knows what the client got. The node that explains it may add Envoy's flag.
@@ -148,6 +148,7 @@ fn to_problem(
         id: id.clone(),
         explanation: explanation.clone(),
         remedy: remedy.clone(),
+        proxy_logs: proxy_logs.clone(),
         fix: failure.and_then(|failure| failure.fix.clone()).unwrap_or_default(),
         patch_unknown: None,
         limits: FixLimits::default(),

@@ -97,6 +97,7 @@ pub(super) struct RecordTexts {
     pub(super) remedy: String,
     pub(super) failure: Option<Box<Failure>>,
     pub(super) gateway: Option<Box<GatewayVisit>>,
+    pub(super) proxy_logs: Vec<tracer_api::ProxyLog>,
 }
 
 /// The flows or requests of one record.
@@ -266,7 +267,15 @@ impl RecordTexts {
             _ => (record.explanation.clone(), record.remedy.clone()),
         };
         let (failure, gateway) = (record.failure.clone(), record.gateway.clone());
-        Self { time: record.time, id: record.id.clone(), explanation, remedy, failure, gateway }
+        Self {
+            time: record.time,
+            id: record.id.clone(),
+            explanation,
+            remedy,
+            failure,
+            gateway,
+            proxy_logs: record.proxy_logs.clone(),
+        }
     }
 }
 

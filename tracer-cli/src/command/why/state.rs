@@ -232,7 +232,8 @@ fn has_trait(problem: &Problem, property: ReasonTrait) -> bool {
 }
 
 fn origin_of(problem: &Problem) -> Origin {
-    reason_of(problem).map_or(Origin::Runtime, Reason::origin)
+    reason_of(problem)
+        .map_or(Origin::Runtime, |reason| reason.origin_with(problem.cause.as_deref().and_then(Cause::from_code)))
 }
 
 fn group_by_call<'r>(reports: &[&'r Report], origin: Origin) -> impl Iterator<Item = FailedCall<'r>> {

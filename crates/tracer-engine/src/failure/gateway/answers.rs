@@ -9,11 +9,12 @@ use crate::failure::case::{Case, SLACK};
 use crate::failure::clues::ClueKind;
 use crate::failure::finding::{Finding, Time};
 use crate::record::{GatewayVisit, LegKind, PodIdentity};
-use crate::socket::{HttpResponse, ResponseBody};
+use crate::replies;
+use crate::socket::HttpResponse;
 use std::sync::Arc;
 use tracer_istio::limits;
 use tracer_istio::mesh::gateway::ObjectField;
-use tracer_istio::verdict::{CandidateReason, Cause, Class, Reason};
+use tracer_istio::verdict::{CandidateReason, Class, Origin, Reason};
 use tracer_istio::walk::outcome::{Call, CallSource, Caveat, Component, ExpectedPath, Outcome, Step};
 
 /// Returns `None` for an application's own 4xx.
@@ -24,20 +25,20 @@ pub(in crate::failure) fn explain(case: &Case<'_>, gateway: &GatewayCall, head: 
     let mut finding = answers::explain_at(&behind, head)?;
     let rename = |at| if at == Component::SourceProxy { Component::Gateway } else { at };
     (finding.written_by, finding.ended_at) = (finding.written_by.map(rename), finding.ended_at.map(rename));
-    let is_bare = finding.written_by == Some(Component::Gateway) && head.empty_body != Some(false);
-    let guess = guess_from_status(head.status).filter(|_| is_bare && finding.reason.is_none());
-    if let Some((flag, candidates)) = guess.clone() {
-        (finding.response_flag, finding.candidates, finding.is_final) = (Some(flag), candidates, true);
+    let is_by_routes = |one: &CandidateReason| matches!(one.reason, Reason::NoRoute | Reason::NoHealthyUpstream);
+    let is_guess = finding.written_by == Some(Component::Gateway) && finding.candidates.iter().any(is_by_routes);
+    if is_guess {
+        finding.is_final = true;
         finding.details.push(explain_guess(case, gateway).to_owned());
     }
     let fitting: Vec<&Outcome> = routes.into_iter().filter(|outcome| fits(&behind, outcome, &finding)).collect();
-    let fitting = if guess.is_some() { &[] } else { &fitting[..] };
+    let fitting = if is_guess { &[] } else { &fitting[..] };
     let end = (!finding.is_simulated || fitting.is_empty()).then(|| describe_end(gateway, fitting, &finding, head));
     let mut passage = gateway.failed(case.known.index, fitting, end, case.seen.at);
     let visit = &mut passage.visit;
     visit.depends_on_request |= !finding.is_simulated && depends_on_request(&finding);
     // The probes read only the Host of a connection's first request.
-    if guess.is_some() && !case.seen.is_first {
+    if is_guess && !case.seen.is_first {
         (visit.other_hosts, visit.backends) = (true, Vec::new());
     }
     Some(Finding { passage: Some(Box::new(passage)), ..finding })
@@ -65,10 +66,11 @@ fn can_answer(outcome: &Outcome, head: HttpResponse) -> bool {
     if outcome.gateways.iter().all(|passage| passage.hop.is_some()) {
         return true;
     }
-    let phrase = match outcome.reason.response_flag(outcome.causes.first().copied()) {
-        Some("UH") => Some(ResponseBody::NoHealthyUpstream),
-        _ => (outcome.reason == Reason::AuthorizationDenied).then_some(ResponseBody::AccessDenied),
-    };
+    let phrase = replies::find_phrase(outcome.reason, outcome.causes.first().copied());
+    // For gRPC, the status is only an equivalent of the route's.
+    if phrase.is_some() && head.body == phrase {
+        return true;
+    }
     let is_unread = head.body.is_none() && head.empty_body != Some(true);
     outcome.path.proxy_answers == Some(head.status)
         && (is_unread || head.body.filter(|body| body.is_phrase()) == phrase)
@@ -101,19 +103,6 @@ fn as_own_call(outcome: &Outcome) -> Outcome {
         gateways: Vec::new(),
         steps: Vec::new(),
         caveats: outcome.caveats.clone(),
-    }
-}
-
-/// Returns Envoy's flag and the possible reasons for a gateway's own answer without a body.
-fn guess_from_status(status: u16) -> Option<(&'static str, Vec<CandidateReason>)> {
-    let plain = |reason| CandidateReason { reason, cause: None };
-    match status {
-        404 => Some(("NR", vec![plain(Reason::GatewayUnknownHost), plain(Reason::NoRoute)])),
-        500 | 503 => Some((
-            "NC",
-            vec![CandidateReason { reason: Reason::NoHealthyUpstream, cause: Some(Cause::BackendMissing) }],
-        )),
-        _ => None,
     }
 }
 
@@ -152,15 +141,29 @@ fn fits(behind: &Case<'_>, outcome: &Outcome, finding: &Finding) -> bool {
 }
 
 fn is_before_routing(finding: &Finding) -> bool {
-    let is_check =
-        matches!(finding.reason, Some(Reason::AuthorizationDenied | Reason::TokenRefused | Reason::NotHttpOnHttpPort));
+    use Reason::{
+        AnsweredByFilter, AuthorizationDenied, NotHttpOnHttpPort, RateLimited, RequestTooLarge, TokenRefused,
+        UpgradeRefused,
+    };
+    let checks = [
+        AuthorizationDenied,
+        TokenRefused,
+        NotHttpOnHttpPort,
+        UpgradeRefused,
+        RequestTooLarge,
+        RateLimited,
+        AnsweredByFilter,
+    ];
+    let is_check = finding.reason.is_some_and(|reason| checks.contains(&reason));
     is_check && finding.written_by == Some(Component::Gateway)
 }
 
 /// Returns whether the failure can be due to a part of the request that no record has, such as its path.
 fn depends_on_request(finding: &Finding) -> bool {
-    use Reason::{AuthorizationDenied, NotHttpOnHttpPort, RouteTimeout, TokenRefused};
-    matches!(finding.reason, None | Some(AuthorizationDenied | TokenRefused | NotHttpOnHttpPort | RouteTimeout))
+    finding.reason.is_none_or(|reason| {
+        reason.origin_with(finding.cause) == Origin::Request
+            || matches!(reason, Reason::RouteTimeout | Reason::RateLimited)
+    })
 }
 
 fn describe_end(gateway: &GatewayCall, routes: &[&Outcome], finding: &Finding, head: HttpResponse) -> End {

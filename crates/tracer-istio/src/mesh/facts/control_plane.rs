@@ -247,7 +247,7 @@ impl MeshConfigMap {
             upgrades_to_http2,
             path_normalization,
             min_health_percent,
-            limits: MeshLimits { proxy, pool, has_outlier_detection },
+            limits: MeshLimits { proxy, pool, has_outlier_detection, has_access_log },
             authorization_providers,
         } = own;
         let has = |setting| self.written.contains(&setting);
@@ -295,6 +295,7 @@ impl MeshConfigMap {
             (merged.limits.pool, merged.limits.has_outlier_detection) = (pool, has_outlier_detection);
         }
         // istiod merges the remaining settings: `defaultConfig` by field, and the providers by name.
+        merged.limits.has_access_log |= has_access_log;
         merged.limits.proxy = proxy.or(shared.limits.proxy);
         merged.trust_domain_aliases.retain(|alias| !trust_domain_aliases.contains(alias));
         merged.trust_domain_aliases.extend(trust_domain_aliases);

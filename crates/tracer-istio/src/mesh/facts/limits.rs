@@ -60,6 +60,8 @@ pub struct MeshLimits {
     pub pool: Option<ConnectionPool>,
     /// Whether `defaultTrafficPolicy` has an `outlierDetection`.
     pub has_outlier_detection: bool,
+    /// Whether `accessLogFile` or `defaultProviders.accessLogging` is set. A Telemetry can override both.
+    pub has_access_log: bool,
 }
 
 /// The timeouts of an HTTP route.

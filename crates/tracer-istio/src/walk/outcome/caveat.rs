@@ -54,6 +54,11 @@ pub enum Caveat {
 }
 
 impl Caveat {
+    /// Returns the caveat that `WaypointPolicy` wraps, or else this one.
+    pub fn without_waypoint(&self) -> &Self {
+        if let Self::WaypointPolicy(caveat) = self { caveat } else { self }
+    }
+
     pub fn kind(&self) -> GapKind {
         match self {
             Self::AuthorizationPolicy { .. } | Self::UnknownToken { .. } | Self::WaypointPolicy(_) => GapKind::Policies,

@@ -1,0 +1,52 @@
+//! Learns from successful answers that something removes `x-envoy-upstream-service-time`, such as an EnvoyFilter. The
+//! header then no longer tells a proxy's own error from a forwarded one.
+
+use super::FailureTracker;
+use super::case::Knowledge;
+use super::sign::{Sighting, Sign};
+use crate::flow::{FlowTable, SocketRole, SocketView};
+use crate::socket::{AnswerError, Direction, Payload, SocketChange, SocketEvent};
+use crate::writer::shows_hidden_service_time;
+use tracer_istio::mesh::index::Index;
+
+impl FailureTracker {
+    /// Notes a success that lacks the header, unless the proxy may have written it itself.
+    pub(super) fn note_relay_header(
+        &mut self,
+        index: &Index,
+        flows: &FlowTable,
+        event: &SocketEvent,
+        view: &SocketView,
+    ) {
+        let SocketChange::FirstBytes { direction, payload: Payload::HttpResponse(head) } = event.change else { return };
+        let own = event.socket.local.ip;
+        let is_to_client = || view.role == SocketRole::Accepted && self.gateways.has_address(own);
+        // A proxy's connection to the next one shows nothing about the answers that its own clients get.
+        let is_of_client = direction == Direction::Received && view.role == SocketRole::App;
+        if !shows_hidden_service_time(head) || !(is_of_client || is_to_client()) {
+            return;
+        }
+        if !self.clues.lacks_service_time(own) {
+            // The answer to a CORS preflight is an empty 200, and the facts lack the routes' `corsPolicy`.
+            let may_be_preflight = head.status == 200 && head.empty_body == Some(true) && !index.has_extensions();
+            let seen = Sighting::new(event, view, Sign::Answer(AnswerError::Response { head, grpc_status: None }));
+            let known = Knowledge {
+                index,
+                timeline: &self.timeline,
+                clues: &self.clues,
+                apps: &self.apps,
+                gateways: &self.gateways,
+            };
+            let is_prescribed = || {
+                let case = known.case(&seen, flows.first_payload(event.socket.cookie), event.at);
+                let mut outcomes =
+                    case.outcomes.iter().chain(case.gateway.iter().flat_map(|gateway| gateway.outcomes()));
+                outcomes.any(|outcome| outcome.path.proxy_answers == Some(head.status))
+            };
+            if may_be_preflight || is_prescribed() {
+                return;
+            }
+        }
+        self.clues.note_hidden_service_time(own, event.at);
+    }
+}
