@@ -17,6 +17,7 @@ mod score;
 mod kubectl_simulator;
 mod mesh_run;
 mod platforms;
+mod replies;
 mod start;
 mod waypoint;
 
