@@ -391,6 +391,7 @@
         route: [{destination: {host: server, port: {number: 7485}}}]
   steps: [rpc 30x/Get]
   reproduced: " 200 FI "
+  written_by: source-proxy
   expect: answered-by-route/fault-injected
 
 # The server's sidecar admits five requests in ten minutes.
@@ -414,6 +415,7 @@
               filter_enforced: *always
   steps: [call 10x/, call -fresh 3x/]
   reproduced: " 429 RL "
+  written_by: destination-proxy
   expect: rate-limited/local-limit
 
 # The client's sidecar buffers bodies of up to three bytes.
@@ -434,6 +436,7 @@
               max_request_bytes: 3
   steps: [call 5x/]
   reproduced: " 413 - request_payload_too_large"
+  written_by: source-proxy
   expect: request-too-large/body-too-large
 
 # A filter of the client's sidecar refuses requests without an Origin.
@@ -454,12 +457,14 @@
               filter_enabled: *always
   steps: [call 5x/]
   reproduced: " 403 - csrf_origin_mismatch"
+  written_by: source-proxy
   expect: answered-by-filter
 
 # Some answers of the application have a length that is no number.
 - name: invalid-response
   steps: [call 3x/ 4x/malformed 3x/]
   reproduced: " 502 UPE "
+  written_by: destination-proxy
   expect: invalid-response
 
 # A client with a sidecar speaks HTTP/1.0. Its sidecar passes that on in plaintext, and the server is STRICT.
@@ -474,6 +479,7 @@
   objects: [{kind: DestinationRule, spec: {trafficPolicy: {portLevelSettings: [{port: {number: 7481}, tls: {mode: SIMPLE, insecureSkipVerify: true}}]}}}]
   steps: [call 5x/, paste-fix client, call 5x/]
   reproduced: WRONG_VERSION_NUMBER
+  written_by: source-proxy
   expect: tls-to-plaintext-port/destination-rule
 
 # The application itself sends TLS, and the Service leads it to the server's plaintext port.
@@ -495,6 +501,7 @@
   - sleep 8
   - call 5x/
   reproduced: CERTIFICATE_VERIFY_FAILED
+  written_by: source-proxy
   expect: tls-origination-failed/certificate-refused
 
 # The only server behind a gateway fails its readiness probe.

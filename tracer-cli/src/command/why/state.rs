@@ -162,10 +162,16 @@ pub(super) fn judge_by_simulation(problem: &mut Problem) {
         if problem.works_since.is_some() && origin_of(problem) != Origin::Runtime {
             problem.state = ProblemState::Fixed;
         }
-    } else if problem.fix.patch.is_some() {
+    } else if problem.fix.patch.is_some() || has_fault_still(problem) {
         problem.idle = matches!(problem.state, ProblemState::Stopped | ProblemState::Fixed);
         (problem.state, problem.works_since, problem.only_open_connections) = (ProblemState::Failing, None, false);
     }
+}
+
+/// Returns whether a simulation has found the injected fault still in its route. A fault can spare some requests, so a
+/// success proves nothing.
+fn has_fault_still(problem: &Problem) -> bool {
+    problem.cause.as_deref() == Some(Cause::FaultInjected.code()) && problem.patch_unknown.is_none()
 }
 
 /// Returns whether a problem still fails, and is more than the probes that fail while any pod starts or ends.
