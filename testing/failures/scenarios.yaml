@@ -568,6 +568,7 @@
   gateway: {named_for: *everywhere, path: VirtualService}
   objects: [{kind: VirtualService, spec: {http: [{route: [{destination: {host: server, port: {number: 7481}, subset: v1}}]}]}}]
   steps: [call -host=@HOST@ -tls -fresh 5x/]
+  written_by: gateway
   reproduced: " 503 NC "
   expect: no-healthy-upstream/backend-missing
 
@@ -577,8 +578,18 @@
   gateway: {named_for: *everywhere, response: 503 UF}
   objects: *routed
   steps: [call -host=@HOST@ 5x/]
+  written_by: destination-proxy
   reproduced: " 503 "
   expect: app-not-listening
+
+# The application behind a gateway on another node answers 500. Both nodes see these errors.
+- name: gateway-application-500
+  gateway: {named_for: *everywhere, beside_client: true}
+  objects: *routed
+  steps: [call -host=@HOST@ 3x/ 4x/?status=500]
+  written_by: application
+  reproduced: "saw 4 times: 500"
+  expect: application-error
 
 # A policy of the gateway denies one path.
 - name: gateway-denied

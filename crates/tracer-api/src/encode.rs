@@ -169,7 +169,8 @@ impl From<&engine::Failure> for Failure {
         } = failure;
         Self {
             gap: gap.map(|gap| gap.code().into()),
-            status: *status,
+            // The engine judges a gRPC error by the HTTP status of the same meaning, which was not on the wire.
+            status: status.filter(|_| grpc_status.is_none()),
             grpc_status: *grpc_status,
             written_by: written_by.map(|component| component.code().into()),
             response_flag: response_flag.map(Code::Borrowed),
@@ -392,7 +393,15 @@ fn micros(duration: Duration) -> u64 {
 /// Returns the general explanation of a verdict, followed by the details of the record's failure.
 pub(crate) fn add_details(explanation: &str, record: &FlowRecord) -> String {
     let details = record.failure.as_ref().map(|failure| &failure.details).filter(|details| !details.is_empty());
-    details.map_or_else(|| explanation.to_owned(), |details| format!("{explanation} {details}"))
+    let statuses = record.failure.as_ref().and_then(|failure| failure.status.zip(failure.grpc_status));
+    let explanation = statuses.map_or_else(
+        || explanation.to_owned(),
+        |(http, grpc)| explanation.replace(&format!("answered {http}"), &format!("answered with gRPC status {grpc}")),
+    );
+    match details {
+        Some(details) => format!("{explanation} {details}"),
+        None => explanation,
+    }
 }
 
 /// Adds advice for the case that the client already does what the remedy asks for.

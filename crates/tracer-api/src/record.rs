@@ -223,7 +223,8 @@ pub struct Failure {
     /// record then has the class and reason of its flow, and counts no request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gap: Option<Code>,
-    /// The HTTP status that the client got. Null if the connection or the stream ended without one.
+    /// The HTTP status that the client got. Null if the connection or the stream ended without one, and for an error of
+    /// gRPC.
     pub status: Option<u16>,
     /// gRPC's status, if it could be read.
     #[serde(default, skip_serializing_if = "Option::is_none")]

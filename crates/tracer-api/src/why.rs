@@ -180,6 +180,8 @@ pub struct Example {
     /// The id of the newest flow, for `explain` and `observe`.
     pub id: String,
     #[serde(with = "crate::record::time")]
+    pub first: Timestamp,
+    #[serde(with = "crate::record::time")]
     pub last: Timestamp,
 }
 

@@ -102,15 +102,19 @@ fn count_failed(problems: &[Value]) -> u64 {
     problems.iter().filter(|problem| !is_hidden(problem)).filter_map(|problem| problem["count"].as_u64()).sum()
 }
 
-/// Returns the error statuses in responses such as `503 UC` or `200 UH gRPC 14`.
+/// Returns the error statuses in responses such as `503 UC` or `gRPC 14 UH`.
 fn statuses_of(problems: &[Value]) -> BTreeSet<String> {
     let seen = problems.iter().filter(|problem| !is_hidden(problem));
     let responses = seen.filter_map(|problem| problem["responses"].as_array()).flatten().filter_map(Value::as_str);
     let mut statuses = BTreeSet::new();
     for response in responses {
-        let http = response.split(' ').next().filter(|word| word.parse::<u16>().is_ok_and(|status| status >= 300));
-        statuses
-            .extend(http.into_iter().chain(response.find("gRPC").map(|start| &response[start..])).map(str::to_owned));
+        match response.split(' ').collect::<Vec<_>>()[..] {
+            ["gRPC", status, ..] => statuses.insert(format!("gRPC {status}")),
+            [status, ..] if status.parse::<u16>().is_ok_and(|status| status >= 300) => {
+                statuses.insert(status.to_owned())
+            }
+            _ => false,
+        };
     }
     statuses
 }
@@ -189,7 +193,7 @@ mod tests {
             ("count", json!(9)),
             ("responses", json!([])),
             ("responses", json!(["503 UH", "504 UT"])),
-            ("responses", json!(["503 UH gRPC 14"])),
+            ("responses", json!(["gRPC 14 UH"])),
             ("written_by", json!("application")),
             ("state", json!("stopped")),
             ("works_since", json!("2026-11-23T10:00:00Z")),

@@ -33,6 +33,8 @@ pub struct Scenario {
 pub struct GatewayCase {
     /// Further servers of the Gateway.
     servers: Vec<Value>,
+    /// Whether the gateway runs on the client's node, instead of the server's.
+    pub beside_client: bool,
     /// The subjects for which `why` must name the expected reason.
     pub named_for: Vec<String>,
     /// The status and the response flag that `why` must show for them, such as `404 NR`.

@@ -103,12 +103,13 @@ impl<'a> Trial<'a> {
         Ok(())
     }
 
-    /// Starts the gateway on the server's node, and follows its log.
+    /// Starts the gateway, and follows its log.
     fn start_gateway(&self, gateway: &GatewayCase) -> Result<ChildProcess> {
         shell::run(Command::new(self.cluster.programs().join("app")).arg("certificate").arg(&self.folder))?;
         let mut create = self.command(&["create", "secret", "tls", "shop", "--cert=tls.crt", "--key=tls.key"]);
         shell::read_output(create.current_dir(&self.folder))?;
-        self.apply("gateway", &gateway.objects(&self.cluster.server_node)?)?;
+        let node = if gateway.beside_client { &self.cluster.client_node } else { &self.cluster.server_node };
+        self.apply("gateway", &gateway.objects(node)?)?;
         self.wait_until_ready("gateway")?;
         self.start_writing("gateway.log", &["logs", "deployment/gateway", "--follow"])
     }

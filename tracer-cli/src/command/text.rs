@@ -68,7 +68,7 @@ pub(super) fn describe_response(failure: &Failure) -> Option<String> {
     let grpc_status = failure.grpc_status.map(|status| format!("gRPC {status}"));
     let flag = failure.response_flag.as_ref().map(ToString::to_string);
     let parts: Vec<_> =
-        [failure.status.map(|status| status.to_string()), flag, grpc_status].into_iter().flatten().collect();
+        [failure.status.map(|status| status.to_string()), grpc_status, flag].into_iter().flatten().collect();
     (!parts.is_empty()).then(|| parts.join(" "))
 }
 

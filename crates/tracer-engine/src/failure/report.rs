@@ -13,7 +13,7 @@ use crate::record::{
     EvidenceKind, EvidenceLine, Failure, FlowId, FlowOutcome, FlowRecord, LegKind, LegRecord, PodIdentity, Reporter,
     ResetBy, SeenFrom, Simulation, Traffic, VerdictScope,
 };
-use crate::socket::{AnswerError, Unfinished};
+use crate::socket::{AnswerError, Protocol, Unfinished};
 use tracer_istio::gap::GapKind;
 use tracer_istio::limits;
 use tracer_istio::mesh::index::AddressOwner;
@@ -164,8 +164,9 @@ pub(super) fn describe(seen: &Sighting, finding: &Finding) -> Failure {
     let (status, grpc_status) = match seen.sign {
         Sign::Answer(AnswerError::Response { head, grpc_status }) => (Some(head.status), grpc_status),
         Sign::Answer(AnswerError::Trailers { grpc_status }) => (None, Some(grpc_status)),
-        // The sidecar answers its client with this status.
+        // The sidecar answers its client with this status. On HTTP/2, it may send a gRPC status or a reset instead.
         _ if seen.vantage == Vantage::Local
+            && seen.ending.is_none_or(|ending| ending.protocol != Protocol::Http2)
             && matches!(seen.sign, Sign::Cut { .. })
             && finding.response_flag.is_some() =>
         {

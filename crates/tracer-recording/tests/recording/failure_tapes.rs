@@ -4,7 +4,7 @@
 //! exactly as many requests as the client saw fail. `testing/data/failures/README.md` describes how to record the tapes.
 
 use serde::Deserialize;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
@@ -12,58 +12,34 @@ use tracer_api::{Line, Record};
 use tracer_recording::replay::Replay;
 use tracer_recording::tape::TapeReader;
 
-/// Defines a test for each placement and each scenario. The scenarios with a gateway have only the tape of one node.
-macro_rules! scenarios {
-    ($($name:ident)*; $($with_gateway:ident)*) => {
-        const TESTED: &[&str] = &[$(stringify!($name),)* $(stringify!($with_gateway)),*];
-
-        $(#[test]
-        fn $with_gateway() {
-            check_tapes("one-node", stringify!($with_gateway), &["node.tape"]);
-        })*
-
-        mod one_node {
-            $(#[test]
-            fn $name() {
-                super::check_tapes("one-node", stringify!($name), &["node.tape"]);
-            })*
-        }
-
-        mod two_nodes {
-            $(#[test]
-            fn $name() {
-                super::check_tapes("two-nodes", stringify!($name), &["client-node.tape", "server-node.tape"]);
-            })*
-        }
-    };
-}
-
-scenarios! {
-    application_404 application_500 bound_to_localhost certificate_expired conntrack_lost control crash endpoints_gone
-    grpc_stream_timeout healthy_endings healthy_rollouts keep_alive_race keep_alive_race_nginx listener_drain
-    mtls_mismatch mtu_black_hole outlier_ejection overflow peer_silent proxy_idle_timeout rollout route_timeout
-    sidecar_exits_first sidecar_not_ready stale_endpoints;
-    gateway_backend_missing gateway_control gateway_denied gateway_http_1_0 gateway_missing_secret gateway_no_endpoint
-    gateway_refused_port gateway_route_not_bound gateway_server_refuses gateway_timeout gateway_tls_backend_missing
-    gateway_tls_timeout gateway_unknown_host gateway_unknown_server_name
-}
-
 /// The scenarios that only some machines can record.
-const WITHOUT_TAPE: [&str; 1] = ["oom_kill"];
+const WITHOUT_TAPE: [&str; 1] = ["oom-kill"];
 
 /// The scenarios in which the client's node sees only a client that gives up. The server's node must count them.
-const ONLY_AT_THE_SERVER: [&str; 2] = ["conntrack_lost", "mtu_black_hole"];
+const ONLY_AT_THE_SERVER: [&str; 2] = ["conntrack-lost", "mtu-black-hole"];
 
 /// The scenarios in which the client's proxy makes three attempts. The server's node cannot recognize a retry.
-const RETRIED: [&str; 2] = ["certificate_expired", "stale_endpoints"];
+const RETRIED: [&str; 2] = ["certificate-expired", "stale-endpoints"];
 
 /// The scenario in which the gateway's one connection to the server is a rejected flow too.
-const WITH_REJECTED_BACKEND_FLOW: &str = "gateway_server_refuses";
+const WITH_REJECTED_BACKEND_FLOW: &str = "gateway-server-refuses";
 
 #[test]
-fn every_scenario_has_a_test() {
-    let names: BTreeSet<_> = read_scenarios().iter().map(|scenario| scenario.name.replace('-', "_")).collect();
-    assert_eq!(names, TESTED.iter().chain(&WITHOUT_TAPE).map(ToString::to_string).collect());
+fn each_node_of_two_reports_the_truth() {
+    for scenario in read_scenarios().iter().filter(|scenario| !WITHOUT_TAPE.contains(&&*scenario.name)) {
+        check_tapes("two-nodes", scenario, &["client-node.tape", "server-node.tape"]);
+    }
+}
+
+#[test]
+fn one_node_with_both_pods_reports_the_truth() {
+    let (scenarios, mut checked) = (read_scenarios(), 0);
+    for folder in fs::read_dir(testing_folder().join("data/failures/one-node")).unwrap() {
+        let name = folder.unwrap().file_name();
+        check_tapes("one-node", scenarios.iter().find(|scenario| name == *scenario.name).unwrap(), &["node.tape"]);
+        checked += 1;
+    }
+    assert!(checked >= 39, "only {checked} scenarios have the tape of one node");
 }
 
 #[derive(Deserialize)]
@@ -74,6 +50,9 @@ struct Scenario {
     /// Other reasons and symptoms that are true.
     #[serde(default)]
     also: Vec<String>,
+    /// Whether retries hide the failure from the client.
+    #[serde(default)]
+    hidden: bool,
 }
 
 fn testing_folder() -> PathBuf {
@@ -85,14 +64,13 @@ fn read_scenarios() -> Vec<Scenario> {
 }
 
 /// Checks the tapes of one run of a scenario. The first tape is that of the client's node.
-fn check_tapes(placement: &str, test: &str, tapes: &[&str]) {
-    let name = test.replace('_', "-");
-    let scenario = read_scenarios().into_iter().find(|scenario| scenario.name == name).unwrap();
+fn check_tapes(placement: &str, scenario: &Scenario, tapes: &[&str]) {
+    let name = &*scenario.name;
     let folder = testing_folder().join("data/failures").join(placement).join(name);
     let nodes: Vec<_> = tapes.iter().map(|tape| replay_problems(&folder.join(tape))).collect();
     let counts: Vec<_> = nodes.iter().map(|problems| count_by_name(problems)).collect();
-    let failed = count_failed_requests(&folder) + u64::from(test == WITH_REJECTED_BACKEND_FLOW);
-    let summary = format!("{failed} requests failed, and {tapes:?} have {counts:?}");
+    let failed = count_failed_requests(&folder) + u64::from(name == WITH_REJECTED_BACKEND_FLOW);
+    let summary = format!("{name}: {failed} requests failed, and {tapes:?} have {counts:?}");
     let problems = || nodes.iter().flatten();
     let Some(expected) = &scenario.expect else {
         return assert!(problems().next().is_none(), "false alarm: {summary}");
@@ -104,10 +82,13 @@ fn check_tapes(placement: &str, test: &str, tapes: &[&str]) {
     assert!(problems().all(can_be_true), "wrong: {summary}");
     let is_named = |record: &Record| matches!(&names_of(record)[..], [name] if is_within(name, expected));
     assert!(problems().any(is_named), "{expected} is not named: {summary}");
+    if scenario.hidden {
+        return assert!(problems().all(|record| record.reporter == "destination"), "the client saw none: {summary}");
+    }
     let totals: Vec<u64> = counts.iter().map(|node| node.values().sum()).collect();
-    let witness = if ONLY_AT_THE_SERVER.contains(&test) { totals.len() - 1 } else { 0 };
+    let witness = if ONLY_AT_THE_SERVER.contains(&name) { totals.len() - 1 } else { 0 };
     assert_eq!(totals[witness], failed, "{} miscounts: {summary}", tapes[witness]);
-    let attempts = if RETRIED.contains(&test) { 3 } else { 1 };
+    let attempts = if RETRIED.contains(&name) { 3 } else { 1 };
     assert!(totals.iter().all(|total| *total <= attempts * failed), "a node counts too many: {summary}");
 }
 

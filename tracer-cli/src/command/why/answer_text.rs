@@ -373,7 +373,7 @@ fn list_problems(indexes: &BTreeSet<usize>) -> String {
 }
 
 fn write_example(example: &Example, columns: usize, out: &mut String) -> fmt::Result {
-    let Example { from, to, pod, host, count, id, last: _ } = example;
+    let Example { from, to, pod, host, count, id, first: _, last: _ } = example;
     let to = pod.as_ref().map_or_else(|| to.clone(), |pod| format!("{to} at {pod}"));
     let to = host.as_ref().map_or_else(|| to.clone(), |host| format!("{host} at {to}"));
     let prefix = format!("   {count:>5}  ");
@@ -415,6 +415,7 @@ mod tests {
             host: None,
             count: 3,
             id: "n1-1-1".to_owned(),
+            first: time,
             last: time,
         };
         let problem = Problem {

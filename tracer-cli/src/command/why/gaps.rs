@@ -74,6 +74,7 @@ pub(super) fn watch_clients<'s>(
     ];
     let mut coverage = Coverage::new(None);
     result.state.cover(source, &question, false, &mut coverage);
+    coverage.extend(result.gaps.find_gaps());
     let may_hide = coverage.gaps().iter().any(|gap| HIDING.iter().any(|kind| gap.code == kind.code()));
     let covered = result.state.covered(source, question.range).filter(|_| !may_hide && result.flow_losses == 0);
     let read = result.state.nodes().len() as u64;

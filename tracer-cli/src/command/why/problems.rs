@@ -180,7 +180,8 @@ fn find_examples(series: &[Series], reports: &[&Report], is_in_series: impl Fn(&
         };
         let id = flows.iter().find(is_example).or(flows.first()).map(|(_, id)| id.clone()).unwrap_or_default();
         let (from, to, pod, host) = (from.clone(), to.clone(), pod.clone(), host.clone());
-        examples.push(Example { from, to, pod, host, count: count(series, &reports), id, last: newest.time });
+        let first = reports.iter().map(|report| report.since).fold(newest.time, Timestamp::min);
+        examples.push(Example { from, to, pod, host, count: count(series, &reports), id, first, last: newest.time });
     }
     examples.sort_by_key(|example| Reverse((example.count, example.last)));
     examples.truncate(MAX_EXAMPLES);

@@ -9,7 +9,7 @@ use super::series::{Report, ReportKind};
 use jiff::{SignedDuration, Timestamp};
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
-use tracer_api::{Problem, ProblemState};
+use tracer_api::{Example, Problem, ProblemState};
 use tracer_istio::verdict::{Cause, Origin, Reason, ReasonTrait};
 
 /// The time by which the record of a failure may follow the failure itself.
@@ -176,7 +176,9 @@ fn has_fault_still(problem: &Problem) -> bool {
 
 /// Returns whether a problem still fails, and is more than the probes that fail while any pod starts or ends.
 pub(super) fn is_lasting_failure(problem: &Problem) -> bool {
-    let is_brief_probe = problem.traffic == "probe" && problem.last.duration_since(problem.first) < MIN_SILENCE;
+    // In a long rollout, the probes of one pod after another fail.
+    let is_brief = |pod: &Example| pod.last.duration_since(pod.first) < MIN_SILENCE;
+    let is_brief_probe = problem.traffic == "probe" && problem.examples.iter().all(is_brief);
     problem.state == ProblemState::Failing && !is_brief_probe
 }
 

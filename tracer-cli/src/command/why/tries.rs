@@ -42,6 +42,7 @@ pub(super) fn judge_tries(
         let own = &series[report.series];
         !(own.is_open_at_proxy() && (routes.has_any(own) || watch.complete_since.is_some() && watch.covers_client(own)))
     });
+    remove_tries_of_gateways(series, reports);
     let mut failed: HashMap<_, Vec<Report>> = HashMap::new();
     let mut first_times: HashMap<usize, Timestamp> = HashMap::new();
     for report in &*reports {
@@ -59,10 +60,7 @@ pub(super) fn judge_tries(
         if report.is_confirmed || !(is_complete && own.has_sidecar_client && own.can_be_retried) {
             continue;
         }
-        let of_client = failed.get(&own.client_ip).map_or(&[][..], Vec::as_slice);
-        let first = of_client.partition_point(|other| report.since.duration_since(other.time) > MAX_DISTANCE);
-        let is_near = |other: &&Report| other.since.duration_since(report.time) <= MAX_DISTANCE;
-        let mut near = of_client[first..].iter().take_while(is_near);
+        let mut near = find_near(failed.get(&own.client_ip), report);
         if let Some(request) = near.clone().find(|other| is_try_of(own, &series[other.series])) {
             (report.is_retried, report.explained_by, report.route) = (true, request.explained_by, request.route);
             continue;
@@ -74,6 +72,47 @@ pub(super) fn judge_tries(
         let may_be_seen = near.any(|other| series[other.series].statuses() == own.statuses());
         report.is_retried = is_watched && is_settled && !may_be_seen;
     }
+}
+
+/// Removes the failures between a gateway and its backend, if the failures of the gateway's clients already stand for them.
+fn remove_tries_of_gateways(series: &[Series], reports: &mut Vec<Report>) {
+    let mut by_gateway: HashMap<String, Vec<Report>> = HashMap::new();
+    for report in reports.iter().filter(|report| !series[report.series].has_gateway_client) {
+        let explaining = &series[report.explained_by];
+        if let Some(gateway) = explaining.newest.gateway.as_ref().filter(|_| explaining.key.has_failure) {
+            by_gateway.entry(gateway.full_name()).or_default().push(*report);
+        }
+    }
+    by_gateway.values_mut().for_each(|reports| reports.sort_by_key(|report| report.time));
+    reports.retain(|report| {
+        let own = &series[report.explained_by];
+        let stands_for_it = |request: &Report| {
+            let request = &series[request.explained_by];
+            let (ours, theirs) = (&own.key.problem, &request.key.problem);
+            let mut backends = request.newest.gateway.iter().flat_map(|gateway| &gateway.backends);
+            let is_alike = match &ours.symptom {
+                Some(_) => ours.symptom == theirs.symptom,
+                // A request without a reason would hide the reason of its try.
+                None => {
+                    ours.class == theirs.class
+                        && request.was_forwarded()
+                        && theirs.reason.is_some() >= ours.reason.is_some()
+                }
+            };
+            is_alike && backends.any(|backend| own.server_names.contains(backend))
+        };
+        !(own.has_gateway_client && find_near(by_gateway.get(&own.client), report).any(stands_for_it))
+    });
+}
+
+/// Returns those of the sorted `others` that are close in time to `report`.
+fn find_near<'r>(
+    others: Option<&'r Vec<Report>>,
+    report: &Report,
+) -> impl Iterator<Item = &'r Report> + Clone + use<'r> {
+    let (others, Report { since, time, .. }) = (others.map_or(&[][..], Vec::as_slice), *report);
+    let first = others.partition_point(|other| since.duration_since(other.time) > MAX_DISTANCE);
+    others[first..].iter().take_while(move |other| other.since.duration_since(time) <= MAX_DISTANCE)
 }
 
 /// Returns whether the failures at a server can be earlier tries of the requests that failed at its client.

@@ -138,6 +138,17 @@ fn does_not_reassure_while_scrapes_fail() {
 }
 
 #[test]
+fn probes_count_only_if_they_keep_failing_at_one_pod() {
+    let ask = |last_pod| {
+        let probes = |server, seconds| flows(&Flow { traffic: "probe", server, ..STARTING }, seconds);
+        let lines = [flows(&ROUTED, &[1]), probes("shop/db-0", &[5, 6]), probes(last_pod, &[90, 91])].concat();
+        stdout(&why_at_end(journal(&lines).path(), &["shop/cart"]))
+    };
+    assert!(ask("shop/db-0").contains("but other traffic fails"));
+    assert!(ask("shop/db-1").contains("no problems"), "each pod of a rollout fails its first probes");
+}
+
+#[test]
 fn an_unused_connection_is_no_problem() {
     let unused = Flow { class: "undetermined", reason: Some("no-payload"), cause: None, ..REJECTED };
     assert_eq!(states(&ask(&[flows(&unused, &[1])], &[])), [""; 0]);

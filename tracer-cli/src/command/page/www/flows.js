@@ -161,7 +161,7 @@ export function countFlows(flows) {
 
 /** Returns what the client got and Envoy's response flag, such as `503 UC` or `gRPC 14`. It may be empty. */
 export function describeResponse({ status, grpc_status: grpcStatus, response_flag: flag }) {
-  return [status, flag, Number.isInteger(grpcStatus) ? `gRPC ${grpcStatus}` : null].filter(Boolean).join(" ");
+  return [status, Number.isInteger(grpcStatus) ? `gRPC ${grpcStatus}` : null, flag].filter(Boolean).join(" ");
 }
 
 /** Returns the whole record of a flow. */
@@ -174,11 +174,13 @@ export function fullRecord(flow) {
     collector busy. */
 function summarize(record, line) {
   const { id, time, class: name, reason, cause, causes, symptom, security, traffic, reporter, client, server, gateway } = record;
-  const [source, target, why] = [shortName(client), `${shortName(server)}:${server.port}`, describeReason(record)];
+  // The server's node may see only the port of the server's sidecar.
+  const port = reporter === "destination" && server.mesh === "sidecar" && server.port === 15006 ? "?" : server.port;
+  const [source, target, why] = [shortName(client), `${shortName(server)}:${port}`, describeReason(record)];
   const [isFailure, failedServer] = [record.scope === "failure", record.failure?.server];
   const response = record.failure ? describeResponse(record.failure) : "";
   const [from, to] = [searchNames(client), searchNames(server) + (failedServer ? searchNames({ ip: "", ...failedServer }) : "") + searchGateway(gateway)];
-  const destination = server.pod && server.workload ? `${server.namespace}/${server.workload}:${server.port}` : target;
+  const destination = server.pod && server.workload ? `${server.namespace}/${server.workload}:${port}` : target;
   const caller = client.namespace && client.workload ? `${client.namespace}/${client.workload}` : source;
   const at = Date.parse(time);
   return {
@@ -190,6 +192,11 @@ function summarize(record, line) {
     handshake: isFailure || record.repeated || record.revises ? null : record.handshake ?? null,
     // The fields by which `why.js` matches the reports of two nodes. Only a record of failed requests needs them.
     match: record.failure ? matchFields(record) : null,
+    servers: serverNames(record),
+    isHttp: record.scope === "first-request",
+    isFromSidecar: reporter === "destination" && client.mesh === "sidecar",
+    canBeRetried: canBeRetried(record),
+    isOnlyRouteOpen: isOnlyRouteOpen(record),
     ips: [client.ip, server.ip],
     port: String(server.port),
     pair: `${source} → ${target}`,
@@ -201,11 +208,14 @@ function summarize(record, line) {
     since: record.repeated ? Date.parse(record.repeated.since) : at,
     route: `${caller} ${destination} ${gateway?.host ?? ""}`,
     // A success at a gateway says nothing about a request that may differ in its path.
-    dependsOnRequest: gateway?.depends_on_request === true,
+    // If the gateway ends TLS, a flow shows only that the handshake works.
+    dependsOnRequest: gateway?.depends_on_request === true
+      || (gateway?.unreadable === true && !["gateway-handshake-failed", "gateway-not-listening"].includes(reason)),
     payload: describePayload(record.first_bytes),
     isConnecting: record.outcome === "still-connecting",
     hasWorked: name !== "rejected" && name !== "undetermined" && !symptom && !record.repeated?.various.length
-      && (record.basis === "observed" || record.bytes_received > 0) && !(gateway?.status >= 400),
+      && (record.basis === "observed" || record.bytes_received > 0) && !(gateway?.status >= 400)
+      && !record.evidence?.some((line) => line.kind === "no-success"),
     namespaces: [namespaceOf(client), namespaceOf(server)],
     text: `${from} ${to} ${target} ${client.ip} ${server.ip}:${server.port} ${name} ${why} ${response} ${id}`.toLowerCase(),
   };
@@ -218,14 +228,31 @@ function describePayload(bytes) {
   return `${bytes.send} ${(bytes.host ?? bytes.sni ?? "").replace(/^(\[.*|[\d.:]+)$/, "")}`;
 }
 
-function matchFields({ node, client, server, failure, candidates }) {
-  const workloads = [server, failure.server].filter((pod) => pod?.workload).map((pod) => `${pod.namespace}/${pod.workload}`);
+function matchFields(record) {
   return {
-    node,
-    client: isUnknownClient(client) ? null : client.ip,
-    servers: [server.ip, server.service, ...workloads].filter(Boolean),
-    candidates: (candidates ?? []).map((candidate) => candidate.reason),
+    node: record.node,
+    client: isUnknownClient(record.client) ? null : record.client.ip,
+    servers: serverNames(record),
+    candidates: (record.candidates ?? []).map((candidate) => candidate.reason),
   };
+}
+
+function serverNames({ server, failure }) {
+  const workloads = [server, failure?.server].filter((pod) => pod?.workload).map((pod) => `${pod.namespace}/${pod.workload}`);
+  return [server.ip, server.service, ...workloads].filter(Boolean);
+}
+
+/** Returns whether all candidates of an undetermined flow work, as in `Record::has_problem`. */
+function isOnlyRouteOpen({ reason, failure, outcome, candidates }) {
+  const works = (candidate) => !["rejected", "undetermined"].includes(candidate.class) || candidate.reason === "no-payload";
+  return !reason && !failure && outcome !== "still-connecting" && candidates?.length > 1 && candidates.every(works);
+}
+
+/** Returns whether the client's proxy may have repeated such a request, as in `why/series.rs`. */
+function canBeRetried({ class: name, reason, scope, outcome, failure }) {
+  const hasError = failure?.status >= 400 || Boolean(failure?.grpc_status);
+  return (hasError || outcome === "refused" || (name === "rejected" && scope !== "failure"))
+    && !["no-answer", "answer-cut", "packets-lost", "connection-state-lost"].includes(reason);
 }
 
 /** Returns whether the server's node could not see which client sent a request. */
@@ -264,6 +291,7 @@ function searchGateway(gateway) {
 }
 
 function describeReason({ symptom, ...record }) {
+  if (symptom && !record.reason && !record.candidates?.length) return symptom.code;
   return symptom ? `${describeRoute(record)}, ${symptom.code}` : describeRoute(record);
 }
 

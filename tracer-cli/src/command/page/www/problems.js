@@ -2,7 +2,7 @@
 // counts requests if a request failed after the start of its flow, and otherwise flows.
 
 import { countFlows, countOf } from "./flows.js";
-import { hasProblem } from "./state.js";
+import { MAX_DISTANCE, hasProblem } from "./state.js";
 
 /**
  * @typedef {object} ReportFields The further fields of `summarize` in `flows.js` that this file reads.
@@ -13,6 +13,10 @@ import { hasProblem } from "./state.js";
  * @property {string} caller
  * @property {string} pair
  * @property {?string} handshake
+ * @property {string[]} servers
+ * @property {boolean} isHttp
+ * @property {boolean} isFromSidecar
+ * @property {boolean} canBeRetried
  * @property {?{ code: string }} symptom
  * @property {?{ node: string, client: ?string, servers: string[], candidates: string[] }} match
  */
@@ -26,6 +30,7 @@ import { hasProblem } from "./state.js";
  * @property {Flow[]} failed
  * @property {Flow[]} counted Those of `failed` whose counts add up to `count`.
  * @property {boolean} hasRequests
+ * @property {boolean} isHidden Whether retries have hidden all of `failed` from the client.
  * @property {Set<string>} responses
  * @property {Set<string>} callers
  * @property {string} first
@@ -41,7 +46,8 @@ const PERIOD = 10000;
     @param {Flow[]} flows @param {Flow[]} allFlows */
 export function countAll(flows, allFlows) {
   const distinct = removeSecondReports(flows);
-  const problems = groupByCause(distinct.filter(hasProblem), allFlows);
+  const { failed, hidden } = judgeTries(distinct.filter(hasProblem), allFlows);
+  const problems = [...groupByCause(failed, allFlows, false), ...groupByCause(hidden, allFlows, true)];
   const counted = distinct.filter((flow) => !flow.isFailure && flow.class !== "rejected");
   // A request whose route worked has the class of its flow, which is counted already.
   for (const problem of problems) for (const flow of problem.counted) if (flow.class === "rejected") counted.push(flow);
@@ -52,12 +58,48 @@ export function countAll(flows, allFlows) {
     @param {{ problems: Problem[] }} tally */
 export function describeProblems({ problems }) {
   /** @param {Problem} problem */
-  const kindOf = ({ hasRequests, flow }) => hasRequests ? "" : ["rejected", "undetermined"].includes(flow.class) ? flow.class : "with a symptom";
-  const parts = ["", "rejected", "undetermined", "with a symptom"].map((kind) => {
+  const kindOf = ({ hasRequests, isHidden, flow }) => isHidden ? "hidden" : hasRequests ? "" : ["rejected", "undetermined"].includes(flow.class) ? flow.class : "with a symptom";
+  const parts = ["", "rejected", "undetermined", "with a symptom", "hidden"].map((kind) => {
     const count = sumCounts(problems.filter((problem) => kindOf(problem) === kind));
+    if (kind === "hidden") return count > 0 && `${countOf(count, "error")} hidden by retries`;
     return count > 0 && (kind === "" ? countOf(count, "failed request") : `${countOf(count, "flow")} ${kind}`);
   });
   return problems.length === 0 ? "" : `${countOf(problems.length, "problem")}: ${parts.filter(Boolean).join(", ")}`;
+}
+
+/** Lets the client's node judge what the server's node reports about the client's sidecar, as `why/tries.rs` does. Leaves
+    out the sidecar's undetermined connections, and the tries of the requests that failed at the client. `hidden` has the
+    failed tries of the requests that did not fail there.
+    @param {Flow[]} flows @param {Flow[]} allFlows */
+function judgeTries(flows, allFlows) {
+  /** @param {Flow} flow */
+  const pairsOf = (flow) => flow.servers.map((server) => `${flow.ips[0]} ${server}`);
+  const wanted = new Set(flows.filter((flow) => flow.isFromSidecar).flatMap(pairsOf));
+  /** @type {Map<string, { isHttp: boolean, failures: Flow[] }>} */
+  const clients = new Map();
+  for (const flow of wanted.size === 0 ? [] : allFlows) {
+    for (const pair of flow.reporter === "source" ? pairsOf(flow).filter((own) => wanted.has(own)) : []) {
+      const seen = clients.get(pair) ?? { isHttp: false, failures: [] };
+      seen.isHttp ||= flow.isHttp;
+      if (flow.class === "rejected" || flow.symptom) seen.failures.push(flow);
+      clients.set(pair, seen);
+    }
+  }
+  const shown = new Set(flows);
+  /** @type {{ failed: Flow[], hidden: Flow[] }} */
+  const judged = { failed: [], hidden: [] };
+  for (const flow of flows) {
+    const seen = flow.isFromSidecar ? pairsOf(flow).flatMap((pair) => clients.get(pair) ?? []) : [];
+    if (seen.length > 0 && flow.class === "undetermined" && !flow.symptom && flow.match === null) continue;
+    /** @param {Flow} other */
+    const isSameRequest = (other) => other.symptom?.code === flow.symptom?.code
+      && other.since - flow.at <= MAX_DISTANCE && flow.since - other.at <= MAX_DISTANCE;
+    const request = flow.canBeRetried ? seen.map(({ failures }) => failures.find(isSameRequest)).find(Boolean) : undefined;
+    if (request !== undefined && request.match !== null && shown.has(request)) continue;
+    const isHidden = flow.canBeRetried && request === undefined && seen.some(({ isHttp }) => isHttp);
+    (isHidden ? judged.hidden : judged.failed).push(flow);
+  }
+  return judged;
 }
 
 /** Keeps one of the two reports that joined recordings have of a connection between nodes: a rejection, or else one with
@@ -118,20 +160,23 @@ function sumCounts(items) {
   return items.reduce((sum, { count }) => sum + count, 0);
 }
 
-/** @param {Flow[]} failed @param {Flow[]} allFlows */
-function groupByCause(failed, allFlows) {
+/** @param {Flow[]} failed @param {Flow[]} allFlows @param {boolean} isHidden */
+function groupByCause(failed, allFlows, isHidden) {
+  if (failed.length === 0) return [];
   /** @type {Map<string, Problem>} */
   const groups = new Map();
   const findVerdict = matchReports(allFlows);
   for (const flow of failed) {
     const verdict = findVerdict(flow);
-    const key = `${verdict.class} ${verdict.why} ${verdict.destination}`;
+    const key = `${verdict.class} ${verdict.why} ${verdict.destination} ${isHidden}`;
     let group = groups.get(key);
     if (group === undefined) {
-      group = { key, count: 0, counted: [], failed: [], callers: new Set(), flow: verdict, to: verdict.destination, hasRequests: false, responses: new Set(), first: flow.time, last: flow.time, pairs: new Map() };
+      group = { key, isHidden, count: 0, counted: [], failed: [], callers: new Set(), flow: verdict, to: verdict.destination, hasRequests: false, responses: new Set(), first: flow.time, last: flow.time, pairs: new Map() };
       groups.set(key, group);
     }
     group.failed.push(flow);
+    // Only the client's node knows what the client called.
+    if (flow.reporter === "source") group.to = flow.destination;
     group.callers.add(flow.caller);
     group.hasRequests ||= flow.isFailure;
     if (verdict.response !== "") group.responses.add(verdict.response);

@@ -19,6 +19,7 @@ import { BY_CONFIGURATION, BY_REQUEST, OF_DEPARTED_POD } from "./reasons.js";
  * @property {number} count
  * @property {boolean} isFailure
  * @property {boolean} isConnecting
+ * @property {boolean} isOnlyRouteOpen
  * @property {boolean} hasWorked
  * @property {boolean} dependsOnRequest
  */
@@ -27,7 +28,7 @@ import { BY_CONFIGURATION, BY_REQUEST, OF_DEPARTED_POD } from "./reasons.js";
 /** The time by which the record of a failure may follow the failure itself. */
 const REPORT_DELAY = 10_000;
 /** The longest time by which the verdict on a failure may follow that on the next, successful try. */
-const MAX_DISTANCE = 15_000;
+export const MAX_DISTANCE = 15_000;
 /** The shortest silence that ends a problem if no call has worked since, or if it has too few failures for an interval. */
 const MIN_SILENCE = 70_000;
 const MAX_SILENCE = 660_000;
@@ -37,7 +38,8 @@ const MIN_SERIES = 3;
 /** Returns whether a flow belongs to a problem. A pool or a check of the port opens connections and never uses them.
     @param {Flow} flow */
 export function hasProblem(flow) {
-  return flow.class === "rejected" || (flow.class === "undetermined" && flow.reason !== "no-payload") || Boolean(flow.symptom);
+  return flow.class === "rejected" || Boolean(flow.symptom)
+    || (flow.class === "undetermined" && flow.reason !== "no-payload" && !flow.isOnlyRouteOpen);
 }
 
 /** Returns the sorted times of the successful flows on the routes of `failed`: a map from the route to a map from each
@@ -125,9 +127,9 @@ function findRecovery(flows, own, successors, now) {
   // A change does not reach an open connection, so a new connection that works says nothing about it.
   if (firstSuccess > last && !flows[flows.length - 1].isFailure) return { since: firstSuccess, isClearCut: true };
   const nearEnd = Math.max(last - MAX_DISTANCE, first);
-  const success = after(own, last) ?? after(own, nearEnd);
+  const success = after(own, last);
   if (!hasCeased || success === undefined) return null;
-  return { since: Math.max(success, last), isClearCut: firstSuccess > last || (firstSuccess > nearEnd && nearEnd > first) };
+  return { since: success, isClearCut: firstSuccess > last || (firstSuccess > nearEnd && nearEnd > first) };
 }
 
 /** Returns whether the next failure should have been reported by `now`. A client in back-off doubles its interval.

@@ -87,14 +87,14 @@ function formatTime(milliseconds) {
   return new Date(milliseconds).toISOString().slice(11, 19);
 }
 
-function showRow({ flow, state, last, count, callers, to }, number, onChoose) {
+function showRow({ flow, state, isHidden, last, count, callers, to }, number, onChoose) {
   const [caller] = [...callers].sort();
   const style = { failing: "rejected", ongoing: "undetermined" }[state.name] ?? "";
   const colon = to.lastIndexOf(":");
   // The button makes the row reachable by keyboard. Its click also reaches the row.
   return html("tr", { onclick: onChoose },
     html("td", { class: "whole" }, html("button", { "aria-label": `Show problem ${number}` }, String(number))),
-    html("td", { class: `whole ${style}` }, state.name === "fixed" ? `fixed ${formatTime(state.worksSince)}` : state.name),
+    html("td", { class: `whole ${style}` }, state.name === "fixed" ? `fixed ${formatTime(state.worksSince)}` : isHidden && state.name === "failing" ? "retried" : state.name),
     html("td", { class: "whole" }, last.slice(11, 19)),
     html("td", { class: "whole" }, String(count)),
     html("td", {}, callers.size > 1 ? `${caller} and ${callers.size - 1} more` : caller),
@@ -122,7 +122,7 @@ function mostFrequent(pairs) {
 }
 
 /** Shows one group. `findFix()` returns its `FixReport`. */
-function showCause({ flow, to, state, count, counted, hasRequests, responses, first, last, pairs }, onOpen, findFix) {
+function showCause({ flow, to, state, count, counted, hasRequests, isHidden, responses, first, last, pairs }, onOpen, findFix) {
   const { symptom, ...record } = fullRecord(flow);
   const { explanation, remedy } = flow.isFailure ? record : symptom ?? record;
   const got = responses.size > 0 ? ` (${[...responses].join(", ")})` : "";
@@ -149,12 +149,13 @@ function showCause({ flow, to, state, count, counted, hasRequests, responses, fi
   }, "Show a patch");
   return html("article", { class: "cause" },
     html("h2", {}, badge(flow.class), html("span", {}, flow.why)),
-    html("div", { class: "quiet" }, `${countOf(count, hasRequests ? "request" : "flow")} to ${to}${got}, ${describeRange(first, last)} UTC`),
+    html("div", { class: "quiet" }, `${countOf(count, isHidden ? "error" : hasRequests ? "request" : "flow")} to ${to}${got}, ${describeRange(first, last)} UTC`),
     html("ul", {}, ...mostFrequent(pairs).map(([pair, { count, flow }]) =>
       html("li", {}, html("span", {}, String(count)), html("button", { onclick: () => onOpen(flow) }, countedPairs.has(pair) ? pair : `${pair} (the same requests, as the other node saw them)`)))),
     pairs.size > MAX_PAIRS ? html("div", { class: "quiet small" }, `and ${pairs.size - MAX_PAIRS} more`) : null,
     record.gateway?.ended_by ? html("p", {}, `Ended by: ${record.gateway.ended_by}`) : null,
     html("p", {}, explanation),
+    isHidden ? html("p", {}, "No record shows that the client saw these errors. Its proxy has probably retried the requests.") : null,
     stateText === null ? null : html("p", {}, stateText),
     isFixed ? null : html("p", { class: "remedy" }, `To do: ${remedy}`),
     symptom || isFixed ? null : button, fix);
