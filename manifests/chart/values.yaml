@@ -29,6 +29,9 @@ events: false
 # that hostPath.
 conntrack: true
 
+# Read the DNS questions of pods, to report look-ups that fail. Only the names of failed look-ups are kept.
+dns: true
+
 istio:
   # The namespace of istiod, where the daemon may read all ConfigMaps. The default is each of istio-system and
   # aks-istio-system that exists. If Helm cannot read the cluster, as in `helm template`, it is istio-system.

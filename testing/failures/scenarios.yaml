@@ -311,7 +311,73 @@
 - name: dns-misspelt
   steps: [call -dns=server 3x/, call -dns=sevrer -gap=500ms 10x/]
   reproduced: "lookup sevrer.* no such host"
-  expect: to-be-named
+  expect: dns-name-not-found/service-missing
+
+# The sidecar's DNS proxy forwards the misspelt name. Each look-up must count once, whichever resolver makes it.
+- name: dns-proxy
+  client: &dns-proxy {annotations: {proxy.istio.io/config: 'proxyMetadata: {ISTIO_META_DNS_CAPTURE: "true"}'}}
+  steps:
+  - lookup -with=go 2xserver 2xkube-dns.kube-system 3xsevrer
+  - lookup -with=glibc 2xserver 2xkube-dns.kube-system 3xsevrer
+  - lookup -with=musl 2xserver 2xkube-dns.kube-system 3xsevrer
+  reproduced: "lookup sevrer.* no such host"
+  expect: dns-name-not-found/service-missing
+
+# The DNS proxy cannot send to its own server.
+- name: dns-servfail
+  client: *dns-proxy
+  steps:
+  - iptables client -A OUTPUT -p udp --dport 53 -m owner --uid-owner 1337 -j DROP
+  - lookup -with=go -gap=500ms 2xserver 3xapi.example.test
+  - lookup -with=glibc -gap=500ms 3xapi.example.test
+  - lookup -with=musl -gap=500ms 2xapi.example.test
+  reproduced: server misbehaving
+  expect: dns-server-error/servfail
+
+# The client leaves out the namespace. It asks over TCP, which its sidecar forwards.
+- name: dns-other-namespace
+  client:
+    pod:
+      dnsConfig:
+        nameservers: [10.96.0.10]
+        searches: ["@NAMESPACE@.svc.cluster.local", svc.cluster.local, cluster.local]
+        options: [{name: ndots, value: "5"}, {name: use-vc}]
+  steps: [lookup -with=glibc 2xkube-dns.kube-system 4xkube-dns, lookup -with=go 2xserver 4xkube-dns]
+  reproduced: "lookup kube-dns.* no such host"
+  expect: dns-name-not-found/service-in-other-namespace
+
+# A headless Service selects no pod, until its selector is corrected.
+- name: dns-headless
+  objects: [{kind: Service, name: peers, spec: {clusterIP: None, selector: {app: nothing}, ports: [{name: tcp, port: 7483}]}}]
+  steps:
+  - lookup -with=musl 5xpeers
+  - sleep 3
+  - kubectl patch service peers --patch={"spec":{"selector":{"app":"server"}}}
+  - sleep 3
+  - lookup -with=musl 3xpeers
+  reproduced: lookup peers
+  expect: dns-name-not-found/no-ready-pod
+
+- name: dns-outside-name
+  steps:
+  - lookup -with=go 3xapi.example.test
+  - lookup -with=glibc 3xapi.example.test
+  - lookup -with=musl 3xapi.example.test.
+  reproduced: "lookup api.example.test.* no such host"
+  expect: dns-name-not-found/outside-name
+
+# A NetworkPolicy admits only TCP. The lab's network plugin enforces no policy, so a rule in the pod drops the answers.
+- name: dns-denied
+  objects:
+  - kind: NetworkPolicy
+    spec: {podSelector: {matchLabels: {app: client}}, policyTypes: [Egress], egress: [{ports: [{protocol: TCP}]}]}
+  steps:
+  - iptables client -A INPUT -p udp --sport 53 -j DROP
+  - lookup -with=go -timeout=3s 1xserver
+  - lookup -with=musl 1xserver
+  - lookup -with=glibc 1xserver
+  reproduced: lookup server
+  expect: dns-no-answer/policy-egress
 
 # A DestinationRule makes the client's sidecar use TLS, but the server has no sidecar and speaks plain HTTP.
 - name: tls-to-plaintext-port

@@ -8,6 +8,7 @@ mod filter;
 mod journal_index;
 mod journal_stream;
 mod journal_text;
+mod lookups;
 mod merge;
 mod open_reports;
 pub(crate) mod outline;
@@ -27,6 +28,7 @@ pub use store::{RecordStore, StoreUrl};
 
 pub(crate) use journal_index::JournalIndex;
 pub(crate) use journal_text::find_empty_journals;
+pub(crate) use lookups::UnreadLookups;
 pub(crate) use merge::{ReportTraits, shared_handshake};
 pub(crate) use open_reports::OpenReports;
 pub(crate) use recorded_gaps::RecordedGaps;
@@ -301,6 +303,12 @@ impl fmt::Display for StreamEnd {
 /// Returns whether a path stands for stdin.
 fn is_stdin(path: &Path) -> bool {
     path.as_os_str() == "-"
+}
+
+/// Returns `dns/NAME` for the record of a DNS look-up, or `dns/*` if it is about many names.
+pub(crate) fn describe_lookup(record: &Record) -> Option<String> {
+    let lookup = record.lookup.as_ref()?;
+    Some(format!("dns/{}", if lookup.other_names || lookup.is_unread() { "*" } else { &lookup.name }))
 }
 
 impl RecordEndpoint<'_> {

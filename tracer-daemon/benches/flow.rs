@@ -72,6 +72,8 @@ pub(crate) fn flow(number: usize) -> FlowRecord {
         proxy_logs: Vec::new(),
         failure: None,
         gateway: None,
+        lookup: None,
+        reads_dns: false,
         simulation: Simulation {
             as_of: Ktime(0),
             calls: [call].into_iter().collect(),

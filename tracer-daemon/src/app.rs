@@ -197,7 +197,12 @@ impl Daemon {
         };
         let mut scope = ScopeUpdater::new(&scope, origin.node.clone(), &facts.initial(), &mut probes);
         let mut probes = Probes::load(&probes).map_err(CommandError::unavailable)?;
-        let engine = EngineConfig { attached: Some(clock::ktime()), first_bytes: probes.reads_first_bytes(), ..engine };
+        let engine = EngineConfig {
+            attached: Some(clock::ktime()),
+            first_bytes: probes.reads_first_bytes(),
+            dns: probes.reads_dns(),
+            ..engine
+        };
         let header = TapeHeader {
             kernel,
             node: origin.node.to_string(),

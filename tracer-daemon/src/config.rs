@@ -108,6 +108,7 @@ impl TryFrom<RunArgs> for DaemonConfig {
             cgroup,
             conntrack_stats,
             first_bytes,
+            dns,
             events,
             idle_probes,
             verdict_deadline,
@@ -156,7 +157,13 @@ impl TryFrom<RunArgs> for DaemonConfig {
             node: node.into(),
             facts,
             istio,
-            probes: ProbeConfig { first_bytes, cgroup2: cgroup, idle: idle_probes, ..ProbeConfig::default() },
+            probes: ProbeConfig {
+                first_bytes,
+                dns: dns == Switch::On,
+                cgroup2: cgroup,
+                idle: idle_probes,
+                ..ProbeConfig::default()
+            },
             conntrack_stats,
             engine: EngineConfig {
                 verdict_deadline,

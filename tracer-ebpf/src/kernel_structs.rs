@@ -392,6 +392,21 @@ pub fn read_progress(address: u64) -> Option<(u32, u32)> {
     Some((read_at_address(address, &TCP_SOCK__RCV_NXT)?, read_at_address(address, &TCP_SOCK__COPIED_SEQ)?))
 }
 
+/// Returns the network namespace of the socket at `address`. A program on a cgroup gets no typed pointer to a UDP socket.
+#[inline(always)]
+pub fn read_netns_at(address: u64) -> u32 {
+    read_at_address(address, &SOCK__NET).and_then(|net| read_at_address(net, &NET__INUM)).unwrap_or(0)
+}
+
+/// Returns `socket_flags::PROXY_GROUP` if it applies to the socket at `address`, and otherwise 0.
+#[inline(always)]
+pub fn read_proxy_flag_at(address: u64) -> u32 {
+    let file = read_at_address(address, &SOCK__SOCKET).and_then(|socket| read_at_address(socket, &SOCKET__FILE));
+    let credentials = file.and_then(|file| read_at_address(file, &FILE__CRED));
+    let group = credentials.and_then(|credentials| read_at_address(credentials, &CRED__FSGID));
+    if group == Some(PROXY_GID) { socket_flags::PROXY_GROUP } else { 0 }
+}
+
 /// Reads a field of the structure at `address`. This needs a helper, because the verifier sees a plain number instead
 /// of a typed pointer. Returns `None` if this kernel has no such field or the address is invalid.
 #[inline(always)]

@@ -13,6 +13,7 @@
 //! - `dialogue`: what these programs do with later packets: note who spoke when.
 //! - `answers`, `http1`, `http2`: follow the answers on plaintext HTTP connections, and report errors.
 //! - `waits`: requests that wait for their answer.
+//! - `dns`: two further programs on the root cgroup, which read the DNS questions of pods and their answers.
 //! - `drops`: packets that the kernel discards.
 //! - `socket_scan`: sockets that were open before the probes started, and sockets whose close the kernel did not
 //!   report.
@@ -29,6 +30,7 @@
 mod answers;
 mod connection;
 mod dialogue;
+mod dns;
 mod drops;
 mod first_bytes;
 mod http1;

@@ -55,6 +55,22 @@ pub fn has_socket(sk: Sock, one: &[u8; 16], other: &[u8; 16]) -> bool {
     }
 }
 
+/// Returns whether the DNS questions from this place and address are read. Those of the node's own processes are not.
+#[inline(always)]
+pub fn has_dns_client(place: u8, address: &[u8; 16]) -> bool {
+    place == cgroup_scope::PODS || place == cgroup_scope::UNKNOWN && has_prefix_of(address)
+}
+
+/// Returns the place of a cgroup that has no ancestor in `CGROUPS`. It is unknown while the addresses decide.
+#[inline(always)]
+pub fn outermost_place() -> u8 {
+    if cgroup_place(cgroup_scope::ENABLED) == cgroup_scope::UNKNOWN {
+        cgroup_scope::UNKNOWN
+    } else {
+        cgroup_scope::OTHER_NODE
+    }
+}
+
 /// Returns whether a dropped segment without a socket is traced.
 #[inline(always)]
 pub fn has_segment(skb: SkBuff, header: &SegmentHeader) -> bool {
@@ -101,7 +117,7 @@ fn find_place(sk: Sock) -> u8 {
 }
 
 #[inline(always)]
-fn cgroup_place(id: u64) -> u8 {
+pub fn cgroup_place(id: u64) -> u8 {
     // SAFETY: a byte of a map.
     CGROUPS.get_ptr(id).map_or(cgroup_scope::UNKNOWN, |place| unsafe { place.read_volatile() })
 }
@@ -138,7 +154,7 @@ fn note_namespace(sk: Sock, place: u8) {
 /// Returns whether the connection stays in its network namespace, and has no address that shows a pod. Examples are
 /// connections over loopback, and the kubelet's probes of a pod with `hostNetwork`.
 #[inline(always)]
-fn is_internal(one: &[u8; 16], other: &[u8; 16]) -> bool {
+pub fn is_internal(one: &[u8; 16], other: &[u8; 16]) -> bool {
     let (one, other) = (words_of(one), words_of(other));
     (one[0] ^ other[0]) | (one[1] ^ other[1]) == 0 || is_loopback(one) && is_loopback(other)
 }

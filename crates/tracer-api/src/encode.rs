@@ -87,6 +87,8 @@ impl Record {
             failure,
             gateway,
             proxy_logs,
+            lookup,
+            reads_dns,
         } = record;
         Self {
             version: Code::Borrowed(VERSION),
@@ -137,6 +139,8 @@ impl Record {
             failure: failure.as_deref().map(|failure| Box::new(failure.into())),
             gateway: gateway.as_deref().map(|gateway| Box::new(gateway.into())),
             proxy_logs: proxy_logs.iter().map(|log| encode_proxy_log(log, epoch.at(simulation.as_of))).collect(),
+            lookup: lookup.as_deref().map(|lookup| Box::new(lookup.into())),
+            reads_dns: *reads_dns,
             legs: legs.iter().map(Leg::from).collect(),
             evidence: evidence.iter().map(Evidence::from).collect(),
             drops: drops.iter().map(DroppedPackets::from).collect(),
@@ -412,7 +416,12 @@ pub(crate) fn extend_remedy(remedy: &str, record: &FlowRecord) -> String {
     if may_be_translated { format!("{remedy} {TRANSLATED}") } else { remedy.to_owned() }
 }
 
-pub(crate) fn verdict_text(FlowRecord { verdict, outcome, server, scope, symptom, .. }: &FlowRecord) -> VerdictText {
+pub(crate) fn verdict_text(
+    FlowRecord { verdict, outcome, server, scope, symptom, lookup, .. }: &FlowRecord,
+) -> VerdictText {
+    if let Some(text) = lookup.as_ref().and_then(|lookup| crate::lookup::notice_text(lookup.result)) {
+        return text;
+    }
     if let (VerdictScope::Failure, Some(symptom)) = (scope, symptom) {
         return symptom.text();
     }
@@ -459,6 +468,7 @@ impl PublicCode for VerdictScope {
             Self::Connection => "connection",
             Self::FirstRequest => "first-request",
             Self::Failure => "failure",
+            Self::Lookup => "lookup",
         }
     }
 }

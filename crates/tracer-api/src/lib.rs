@@ -6,6 +6,7 @@
 
 mod coverage;
 mod line;
+mod lookup;
 mod network_policy;
 mod proxy_log;
 mod step;
@@ -41,8 +42,8 @@ pub use network_policy::NetworkPolicyAnswer;
 pub use proxy_log::ProxyLog;
 pub use record::{
     Candidate, Client, DroppedPackets, Evidence, FailedServer, Failure, GatewayVisit, InvalidLine, LOSS_TEXT, Leg,
-    Line, Loss, OTHER_HOSTS_TEXT, Record, RepeatedFlows, RevisedVerdict, SentPayload, Server, Symptom, read_line,
-    split_time,
+    Line, Lookup, Loss, OTHER_HOSTS_TEXT, Record, RepeatedFlows, RevisedVerdict, SentPayload, Server, Symptom,
+    read_line, split_time,
 };
 pub use socket::{
     Backlog, DaemonVersion, EventCount, ExportStatus, FactsStatus, Hook, IstioVersion, KubernetesEventCounts,

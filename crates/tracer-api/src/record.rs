@@ -70,7 +70,7 @@ pub struct Record {
     #[serde(default)]
     pub symptom: Option<Symptom>,
     /// What the verdict covers: the whole `connection`, for HTTP only the `first-request`, or a `failure`
-    /// (`docs/records.md#failures`).
+    /// (`docs/records.md#failures`). A `lookup` is a DNS look-up that works again, or was not read.
     pub scope: Code,
     /// The id of the TCP connection. Both nodes report the same value, unless ztunnel carried the connection in a
     /// tunnel.
@@ -119,6 +119,12 @@ pub struct Record {
     /// If the class is `rejected` and there is no reason: the proxies whose access logs can show it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub proxy_logs: Vec<crate::ProxyLog>,
+    /// Present if the record is about DNS look-ups instead of a connection (`docs/dns.md#records`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lookup: Option<Box<Lookup>>,
+    /// The daemon reads DNS look-ups, so it has a record of each one that failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reads_dns: bool,
     /// The TCP connections of the flow.
     pub legs: Vec<Leg>,
     /// What the kernel showed.
@@ -212,7 +218,7 @@ pub struct RepeatedFlows {
     #[serde(with = "crate::record::time")]
     pub since: Timestamp,
     /// The properties that differ among the flows: `client` and `server` (IP addresses), `port` (the server's port),
-    /// `host` (the host that was asked of a gateway).
+    /// `host` (the host that was asked of a gateway, or of DNS).
     pub various: Vec<Code>,
 }
 
@@ -274,6 +280,21 @@ pub struct GatewayVisit {
     /// The steps of the failed calls, from the gateway to their end.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub path: Vec<Step>,
+}
+
+/// A name that a pod has looked up in DNS.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Lookup {
+    /// The name in lower case, usually without the domains of the search path. The client chose this text.
+    pub name: Name,
+    /// `nxdomain`, `no-address`, `servfail`, `refused`, `error` or `no-answer`. If the scope is `lookup`: `resolved` or
+    /// `unread`.
+    pub result: Code,
+    /// `udp` or `tcp`
+    pub transport: Code,
+    /// The record also counts look-ups of other names, because the client has too many that fail.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub other_names: bool,
 }
 
 /// A text that the line of a record contains if [`GatewayVisit::other_hosts`] is set.
@@ -412,6 +433,11 @@ impl Record {
     /// Returns whether the record stands for failed requests of a flow, and not for the flow itself.
     pub fn is_failure(&self) -> bool {
         self.scope == "failure"
+    }
+
+    /// Returns whether the record stands for neither a flow nor a failure, but for the state of a pod's DNS look-ups.
+    pub fn is_lookup_notice(&self) -> bool {
+        self.scope == "lookup"
     }
 
     /// Returns whether the flow or the request failed, or may have failed. A flow whose candidates all work has not.

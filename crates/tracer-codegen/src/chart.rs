@@ -211,6 +211,9 @@ kind: ClusterRoleBinding"#,
         {{- if .Values.events }}
         - --events
         {{- end }}
+        {{- if not (dig "dns" true .Values.AsMap) }}
+        - --dns=off
+        {{- end }}
         {{- if ne (.Values.istio.namespace | default "istio-system") "istio-system" }}
         - --istio-namespace={{ .Values.istio.namespace }}
         {{- end }}

@@ -6,6 +6,7 @@
 #![no_std]
 
 pub mod dialogue;
+pub mod dns;
 mod kernel_fields;
 
 use dialogue::{AnswerBody, Dialogue, StallBody, WaitBody};

@@ -32,6 +32,8 @@ pub(crate) enum Occasion {
     SidecarAddress,
     /// A request has failed on a flow that has its verdict.
     Failure,
+    /// A DNS look-up has failed, works again, or was not read.
+    Lookup,
 }
 
 enum Step {
@@ -44,7 +46,8 @@ enum Step {
 /// The steps in their order, each with the occasions on which it runs. A comment gives the reason for the others.
 ///
 /// `Drain` runs every step, so that a flow's verdict does not depend on where a tape ends. `Connecting` runs none,
-/// because its verdict is always `undetermined`. Neither does `SidecarAddress`, whose call never leaves the pod.
+/// because its verdict is always `undetermined`. Neither do `SidecarAddress`, whose call never leaves the pod, and
+/// `Lookup`, which has no connection.
 const STEPS: &[(Step, &[Occasion])] = {
     use Occasion::{Drain, Due, Failure, TunnelDenial, UnmatchedSyn};
     use Step::{OnFlow, OnRecord};
@@ -85,6 +88,7 @@ struct Pass<'e> {
     failures: &'e mut FailureTracker,
     policies: &'e mut PolicyJudge,
     reads_payload: bool,
+    reads_dns: bool,
     occasion: Occasion,
     now: Ktime,
     /// The number of look-ups that had missed a fact when the pass began.
@@ -158,6 +162,7 @@ impl Engine {
             failures: &mut self.failures,
             policies: &mut self.policies,
             reads_payload: self.reads_payload,
+            reads_dns: self.reads_dns,
             occasion,
             now,
             lacks_facts: false,
@@ -228,11 +233,12 @@ impl Pass<'_> {
         if let (Occasion::Due, Attribution::Node(node)) = (self.occasion, &record.client.identity) {
             self.index.add_node_address(record.client.ip, node);
         }
+        record.reads_dns = self.reads_dns;
         let (reporter, class, reason) = (record.reporter, record.verdict.class, record.verdict.reason);
         match self.occasion {
             Occasion::Due | Occasion::Drain => emit(Record::Flow(Box::new(record))),
             Occasion::Connecting => emit(Record::Connecting(Box::new(record))),
-            Occasion::Failure => emit(Record::Failure(Box::new(record))),
+            Occasion::Failure | Occasion::Lookup => emit(Record::Failure(Box::new(record))),
             // These calls have already ended. A tunnel stays open for other calls, so its close is not their end.
             Occasion::TunnelDenial | Occasion::UnmatchedSyn | Occasion::SidecarAddress => {
                 let end = FlowEnd::immediate(&record);

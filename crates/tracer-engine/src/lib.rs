@@ -20,6 +20,7 @@ mod failure;
 mod conclude;
 pub mod explain;
 pub mod record;
+mod lookups;
 mod missing_facts;
 mod network_policy;
 mod proxy_logs;
@@ -32,11 +33,14 @@ use classify::{Classifier, ClassifierConfig};
 use conclude::Occasion;
 use failure::FailureTracker;
 use flow::{EndReason, EndedFlow, FlowChange, FlowLimits, FlowTable, ReportedVerdict};
+use lookups::{LookupJudge, WaitingLookup};
 use missing_facts::MissingFacts;
 use network_policy::PolicyJudge;
 use record::{DropsRecord, FactsRecord, FlowEnd, FlowId, FlowOutcome, Record};
 use sidecar_address::{NetnsAddresses, is_call_to_sidecar_address};
-use socket::{CgroupOwner, ConntrackFull, DropCount, DroppedSegment, KernelEvent, Socket, SocketChange, SocketEvent};
+use socket::{
+    CgroupOwner, ConntrackFull, DropCount, DroppedSegment, KernelEvent, LookupEvent, Socket, SocketChange, SocketEvent,
+};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -55,10 +59,13 @@ pub struct Engine {
     flows: FlowTable,
     classifier: Classifier,
     failures: FailureTracker,
+    lookups: LookupJudge,
     missing_facts: MissingFacts,
     policies: PolicyJudge,
     /// The value of [`EngineConfig::first_bytes`].
     reads_payload: bool,
+    /// The value of [`EngineConfig::dns`].
+    reads_dns: bool,
     /// The engine's current time: the latest timestamp among its inputs. Timestamps of facts do not count, because a
     /// fact can arrive before kernel events that are older than the fact.
     now: Ktime,
@@ -79,6 +86,8 @@ pub enum Input {
     /// The pod that a cgroup of this node belongs to.
     CgroupOwner(CgroupOwner),
     ConntrackFull(ConntrackFull),
+    /// DNS look-ups have failed, or work again. The event comes seconds after them.
+    Lookup(LookupEvent),
     /// A change of the cluster that became known at `at`.
     Facts {
         at: Ktime,
@@ -106,6 +115,8 @@ pub struct EngineConfig {
     pub settle: Duration,
     /// Whether the probes read first payloads. They do not with `--first-bytes off`, or if their hooks are missing.
     pub first_bytes: bool,
+    /// Whether the probes read the DNS look-ups of pods. The default is that of a daemon from before this setting.
+    pub dns: bool,
     /// Whether mesh-tracer reads the pods of other nodes. If not, the engine does not wait for facts about them.
     pub pods_of_all_nodes: bool,
     /// The time at which the probes were attached, if known. Normally, the engine recognizes a proxy by the connections
@@ -144,6 +155,7 @@ impl Default for EngineConfig {
             stall_deadline: Duration::from_secs(5),
             settle: Duration::from_millis(50),
             first_bytes: true,
+            dns: false,
             pods_of_all_nodes: true,
             attached: None,
             max_open_flows: 2_000_000,
@@ -160,6 +172,7 @@ impl From<KernelEvent> for Input {
             KernelEvent::DropCount(count) => Input::DropCount(count),
             KernelEvent::CgroupOwner(owner) => Input::CgroupOwner(owner),
             KernelEvent::ConntrackFull(full) => Input::ConntrackFull(full),
+            KernelEvent::Lookup(event) => Input::Lookup(event),
         }
     }
 }
@@ -171,6 +184,7 @@ impl Engine {
             stall_deadline,
             settle,
             first_bytes,
+            dns,
             pods_of_all_nodes,
             attached,
             max_open_flows: max_open,
@@ -191,9 +205,11 @@ impl Engine {
                 pods_of_all_nodes,
             }),
             failures: FailureTracker::default(),
+            lookups: LookupJudge::default(),
             missing_facts: MissingFacts::default(),
             policies: PolicyJudge::default(),
             reads_payload: first_bytes,
+            reads_dns: dns,
             now: Ktime::default(),
             expired: Ktime::default(),
         }
@@ -226,6 +242,10 @@ impl Engine {
                 }
             }
             Input::ConntrackFull(full) => self.failures.note_conntrack(full),
+            Input::Lookup(event) => {
+                self.advance(event.at, emit);
+                self.judge_lookup(event.into(), self.now, false, emit);
+            }
             Input::DropCount(DropCount { at, reason, between, count }) => {
                 self.advance(at, emit);
                 let identity = |ip| self.index.resolve(ip, at);
@@ -255,11 +275,14 @@ impl Engine {
             self.conclude_flow(key, Occasion::Drain, self.now, emit);
         }
         self.judge_failures(Ktime(u64::MAX), true, emit);
+        while let Some((at, lookup)) = self.lookups.pop_due(Ktime(u64::MAX)) {
+            self.judge_lookup(lookup, at, true, emit);
+        }
     }
 
     /// Returns when the engine needs the next `Input::Tick`.
     pub fn next_tick(&self) -> Option<Ktime> {
-        self.flows.next_due().into_iter().chain(self.failures.next_due()).min()
+        self.flows.next_due().into_iter().chain(self.failures.next_due()).chain(self.lookups.next_due()).min()
     }
 
     /// Returns the facts, for example for an answer of `explain`.
@@ -378,6 +401,9 @@ impl Engine {
         if self.index.count_misses() != misses {
             self.request_facts(IpAddr::V4(Ipv4Addr::UNSPECIFIED), self.now, emit);
         }
+        while let Some((at, lookup)) = self.lookups.pop_due(self.now) {
+            self.judge_lookup(lookup, at, false, emit);
+        }
         // If the kernel drops a SYN from another node, this node has no socket of the connection. Such an attempt also
         // gets a record.
         while let Some((at, serial, drops)) = self.flows.pop_unmatched_syn(self.now) {
@@ -394,6 +420,17 @@ impl Engine {
             if let Some(record) = self.failures.judge(&self.index, group, at, is_last) {
                 self.conclude_record(record, Occasion::Failure, emit);
             }
+        }
+    }
+
+    /// Emits the record of a look-up, or requests the facts for which it waits.
+    fn judge_lookup(&mut self, lookup: WaitingLookup, now: Ktime, is_last: bool, emit: &mut impl FnMut(Record)) {
+        let (misses, client) = (self.index.count_misses(), lookup.client());
+        if let Some(record) = self.lookups.judge(&self.index, lookup, now, is_last) {
+            let id = FlowId(self.flows.take_serial());
+            self.conclude_record(record::FlowRecord { id, ..record }, Occasion::Lookup, emit);
+        } else if self.index.count_misses() != misses {
+            self.request_facts(client, now, emit);
         }
     }
 

@@ -3,7 +3,7 @@
 pub use tracer_istio::mesh::index::{Attribution, DataplaneMode, PodIdentity, UnknownReason};
 pub use tracer_istio::party::Party;
 
-use crate::socket::Handshake;
+use crate::socket::{Handshake, Lookup};
 use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -27,6 +27,9 @@ pub enum Record {
     Connecting(Box<FlowRecord>),
     /// Requests that failed on a flow whose own record does not report them. The record has the ID of that flow, the
     /// scope [`VerdictScope::Failure`], and a [`Failure`]. It neither revises the flow nor counts as one.
+    ///
+    /// The records of DNS look-ups come this way too, each with an ID of its own. Those with the scope
+    /// [`VerdictScope::Lookup`] have no `Failure`.
     Failure(Box<FlowRecord>),
     /// A count of packets that the kernel dropped.
     Drops(DropsRecord),
@@ -78,10 +81,14 @@ pub struct FlowRecord {
     /// The number of kernel events that were lost during this flow. The lost events can belong to any flow.
     pub events_lost: u64,
     pub simulation: Simulation,
-    /// Set in every [`Record::Failure`], and in a rejected flow if the probes saw how its first request failed.
+    /// Set if the scope is [`VerdictScope::Failure`], and in a rejected flow if the probes saw how its first request failed.
     pub failure: Option<Box<Failure>>,
     /// Set if the client called a gateway, or if a gateway's route ended a request to a backend.
     pub gateway: Option<Box<GatewayVisit>>,
+    /// Set if the record is about DNS look-ups. It then has no legs.
+    pub lookup: Option<Box<Lookup>>,
+    /// Whether the daemon reads DNS look-ups. `conclude` sets it.
+    pub reads_dns: bool,
     /// The proxies whose access logs can show why the call failed, if the verdict is `rejected` without a reason.
     pub proxy_logs: Vec<ProxyLog>,
 }
@@ -295,6 +302,8 @@ pub enum VerdictScope {
     FirstRequest,
     /// Only the requests that [`FlowRecord::failure`] counts.
     Failure,
+    /// No connection and no failure, but a DNS look-up that works again or was not read.
+    Lookup,
 }
 
 /// The state of a connection at the time of the record, or the way in which it ended.

@@ -111,6 +111,8 @@ impl NetnsAddresses {
             simulation: Simulation { as_of: *at, calls: SmallVec::from_buf([call]), remaining: SmallVec::new() },
             failure: None,
             gateway: None,
+            lookup: None,
+            reads_dns: false,
         })
     }
 }

@@ -1,9 +1,11 @@
 //! Kernel events: what happened to sockets, segments and cgroups. They come from `tracer_probes`, or from a tape.
 
 mod dialogue;
+mod lookup;
 
 pub use crate::replies::ResponseBody;
 pub use dialogue::{Answer, AnswerError, Crossing, Dialogue, Millis, Protocol, Stall, Unfinished, Wait, WaitStage};
+pub use lookup::{Lookup, LookupEvent, LookupResult};
 pub use tracer_istio::net::CgroupOwner;
 
 use smallvec::SmallVec;
@@ -18,6 +20,7 @@ pub enum KernelEvent {
     DropCount(DropCount),
     CgroupOwner(CgroupOwner),
     ConntrackFull(ConntrackFull),
+    Lookup(LookupEvent),
 }
 
 /// The node's conntrack table has just dropped packets, because it was full.
@@ -46,6 +49,7 @@ impl KernelEvent {
             KernelEvent::DropCount(count) => count.at,
             KernelEvent::CgroupOwner(owner) => owner.at,
             KernelEvent::ConntrackFull(full) => full.at,
+            KernelEvent::Lookup(event) => event.at,
         }
     }
 }

@@ -9,7 +9,7 @@
 //! 3. If the changes do not reach the client's open connections, the repair includes a `restart`.
 //! 4. The module `advice` describes the case and the changes.
 //!
-//! The modules `idle_timeout` and `added_tls` have the fixes for failures that the simulation cannot reproduce.
+//! The modules `idle_timeout`, `added_tls` and `lookups` have the fixes for failures that the simulation cannot reproduce.
 
 mod added_tls;
 mod advice;
@@ -18,6 +18,7 @@ mod gateway;
 mod guards;
 mod headless;
 mod idle_timeout;
+mod lookups;
 mod mutual_tls;
 pub(crate) mod network_policy;
 mod obstacles;
@@ -32,6 +33,7 @@ mod typical_calls;
 
 pub use added_tls::{find_tls_rule, remove_added_tls};
 pub use idle_timeout::shorten_idle_timeout;
+pub use lookups::admit_lookups;
 pub use restart::{Restart, RestartMethod};
 pub use side_effects::SideEffect;
 

@@ -22,6 +22,7 @@ pub mod proxy_headers;
 pub mod limits;
 pub mod timeline;
 pub mod former_endpoints;
+pub mod dns;
 pub mod explain;
 pub mod fix;
 pub mod impact;

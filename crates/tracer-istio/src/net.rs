@@ -13,6 +13,9 @@ pub const INBOUND_PORT: u16 = 15006;
 /// The port on which ztunnel, waypoints and sidecars accept HBONE tunnels. One tunnel carries many connections.
 pub const HBONE_PORT: u16 = 15008;
 
+/// The port of the DNS server in ztunnel, and in a sidecar's agent. A pod's DNS is redirected to it.
+pub const DNS_PROXY_PORT: u16 = 15053;
+
 /// The mark of all sockets of ztunnel: listeners, accepted sockets and client sockets.
 pub const ZTUNNEL_MARK: u32 = 0x539;
 

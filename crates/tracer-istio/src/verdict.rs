@@ -183,6 +183,20 @@ codes! {
         PolicyEgress = "policy-egress",
         /// For `network-policy-denied`: the policies that select the destination admit no such connection.
         PolicyIngress = "policy-ingress",
+        /// For `dns-name-not-found`, like the next seven.
+        ServiceMissing = "service-missing",
+        ServiceInOtherNamespace = "service-in-other-namespace",
+        NoReadyPod = "no-ready-pod",
+        PodNameMissing = "pod-name-missing",
+        ExternalName = "external-name",
+        ServiceExists = "service-exists",
+        ServiceEntryHost = "service-entry-host",
+        OutsideName = "outside-name",
+        /// For `dns-no-answer`: the server has answered other questions of the same look-up.
+        OtherNamesAnswered = "other-names-answered",
+        /// For `dns-server-error`, like the next one.
+        Servfail = "servfail",
+        QueryRefused = "query-refused",
         /// This cause and the following ones arise at a gateway.
         GatewaySelectsNoPod = "gateway-selects-no-pod",
         PortWithoutServer = "port-without-server",

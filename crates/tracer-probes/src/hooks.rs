@@ -45,7 +45,7 @@ pub(super) enum AttachPoint {
 /// `SET_STATE` reports new sockets. The hooks that add details to these sockets are attached before `SET_STATE`, so
 /// that no detail is missing. `KFREE_SKB` reports dropped SYNs, and is attached after `SET_STATE`. In the opposite
 /// order, the probes could report the drop of a SYN but miss the connect that sent it.
-pub(super) const HOOKS: [Hook; 13] = [
+pub(super) const HOOKS: [Hook; 15] = [
     DESTROY_SOCK,
     RECEIVE_RESET,
     SEND_RESET,
@@ -59,6 +59,8 @@ pub(super) const HOOKS: [Hook; 13] = [
     OPEN_SOCKETS,
     GONE_SOCKETS,
     WAITING_REQUESTS,
+    DNS_RECEIVED,
+    DNS_SENT,
 ];
 
 /// The hook for state changes.
@@ -72,6 +74,8 @@ pub(super) const STATE_RECOVERY: [&str; 4] =
 pub(super) const DROPS: &str = "kfree_skb";
 /// The hooks that read payload.
 pub(super) const FIRST_BYTES: [&str; 2] = [FIRST_BYTES_SENT.name, FIRST_BYTES_RECEIVED.name];
+/// The hooks that read DNS.
+pub(super) const DNS: [&str; 2] = [DNS_RECEIVED.name, DNS_SENT.name];
 /// The scan for sockets whose close was not reported.
 pub(super) const GONE_SOCKET_SCAN: &str = "gone_sockets";
 /// The scan for requests that hang.
@@ -234,6 +238,31 @@ const FIRST_BYTES_RECEIVED: Hook = Hook {
     point: AttachPoint::Cgroup(CgroupSkbAttachType::Ingress),
     required: false,
     without: "the protocol, Host and TLS of received data (first bytes), and full accept queues",
+};
+
+/// The same place as `cgroup_skb/ingress`, for the answers of DNS servers. It is attached before `DNS_SENT`, so that no
+/// question seems to lack its answer.
+///
+/// Misses: DNS over TLS or HTTPS, and servers on other ports than 53. Requirements: as for `cgroup_skb/egress`. Since
+/// 5.8, for the helpers that return a packet's cgroup.
+const DNS_RECEIVED: Hook = Hook {
+    name: "dns/ingress",
+    program: "dns_received",
+    point: AttachPoint::Cgroup(CgroupSkbAttachType::Ingress),
+    required: false,
+    without: "failed DNS look-ups",
+};
+
+/// The same place as `cgroup_skb/egress`, for DNS questions. It comes after the pod's own iptables, so a question to a
+/// DNS proxy already has the port 15053.
+///
+/// Misses: questions that the pod's own firewall drops, and those without a route.
+const DNS_SENT: Hook = Hook {
+    name: "dns/egress",
+    program: "dns_sent",
+    point: AttachPoint::Cgroup(CgroupSkbAttachType::Egress),
+    required: false,
+    without: "failed DNS look-ups",
 };
 
 /// The iterator over the open files of all processes, read once at start. It finds sockets that are older than the

@@ -6,6 +6,7 @@ mod btf;
 mod cgroups;
 mod conntrack;
 pub mod decode;
+pub mod dns;
 mod drops;
 mod event_kind;
 mod hooks;
@@ -30,6 +31,7 @@ use tracer_system::memory;
 use cgroups::CgroupOwners;
 pub use conntrack::ConntrackWatch;
 use decode::Decoder;
+use dns::DnsReader;
 use drops::DropCounter;
 pub use drops::DropReasons;
 pub use event_kind::EventKind;
@@ -42,10 +44,13 @@ pub use scope::TraceScope;
 
 /// Settings of the probes. `Default` is what the daemon uses without any flags.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent switches")]
 pub struct ProbeConfig {
     /// Whether to read the first payload bytes of every connection. If false, the `cgroup_skb` programs are not
     /// attached.
     pub first_bytes: bool,
+    /// Whether to read the DNS look-ups of pods. It needs `first_bytes`.
+    pub dns: bool,
     /// Mount point of cgroup2. `None`: read it from /proc/self/mountinfo.
     pub cgroup2: Option<PathBuf>,
     /// Size of the ring buffer in bytes: a power of two from 4096 to 1 GiB.
@@ -72,6 +77,7 @@ pub struct Probes {
     ring: EventRing,
     cgroups: CgroupOwners,
     drops: DropCounter,
+    dns: DnsReader,
     /// Value of `EventRing::dropped_segments` when the drops were last counted.
     dropped_segments: u64,
     reasons: DropReasons,
@@ -128,6 +134,7 @@ impl Default for ProbeConfig {
     fn default() -> Self {
         Self {
             first_bytes: true,
+            dns: true,
             cgroup2: None,
             ring_bytes: 4 << 20,
             max_sockets: 65_536,
@@ -148,7 +155,7 @@ impl Probes {
         let started = clock::ktime();
         let probes = {
             let layout = loader::read_kernel_layout()?;
-            let LoadedProbes { hooks, maps, drops, scope, open_sockets } = HookSet::load(config, &layout)?;
+            let LoadedProbes { hooks, maps, drops, dns, scope, open_sockets } = HookSet::load(config, &layout)?;
             let (reasons, sees_resets) = (layout.reasons.clone(), hooks.sees_received_resets());
             let decoder = Decoder { reasons, sees_resets, ..Decoder::default() };
             Self {
@@ -156,6 +163,7 @@ impl Probes {
                 ring: EventRing::open(maps, decoder)?,
                 cgroups: CgroupOwners::new(cgroups::find_cgroup2(config.cgroup2.as_deref()).ok()),
                 drops: DropCounter::new(drops),
+                dns: DnsReader::new(dns),
                 dropped_segments: 0,
                 reasons: layout.reasons,
                 scope: Some(scope),
@@ -179,6 +187,24 @@ impl Probes {
     /// event may still have had payload.
     pub fn reads_first_bytes(&self) -> bool {
         hooks::FIRST_BYTES.iter().all(|name| self.hooks.is_attached(name))
+    }
+
+    /// Returns whether the probes read DNS questions and their answers.
+    pub fn reads_dns(&self) -> bool {
+        hooks::DNS.iter().all(|name| self.hooks.is_attached(name))
+    }
+
+    /// Returns the DNS look-ups that have failed by `now`, or that work again. Call this about once a second.
+    pub fn take_lookups(&mut self, now: Ktime) -> Vec<KernelEvent> {
+        let lookups = if self.reads_dns() { self.dns.take_events(now) } else { Vec::new() };
+        let mut events = lookups.into_iter().map(KernelEvent::Lookup).collect();
+        self.cgroups.add_owner_events(&mut events);
+        events
+    }
+
+    /// Returns how many DNS answers have left the kernel so far.
+    pub fn count_dns_answers(&self) -> u64 {
+        self.dns.count_records()
     }
 
     pub fn missing_fields(&self) -> &[FieldStatus] {

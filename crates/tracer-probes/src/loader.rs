@@ -18,6 +18,7 @@ use aya_log::EbpfLogger;
 use tracer_common::{ABSENT, KERNEL_FIELDS, KernelField, NO_SOCKET_ARRAY};
 
 use super::btf::KernelTypes;
+use super::dns::{self, DnsMaps};
 use super::drops::{DropMaps, DropReasons};
 use super::hooks::{self, AttachPoint, HOOKS, Hook};
 use super::ring::RingMaps;
@@ -74,6 +75,7 @@ pub(super) struct LoadedProbes {
     pub hooks: HookSet,
     pub maps: RingMaps,
     pub drops: DropMaps,
+    pub dns: DnsMaps,
     pub scope: TraceScope,
     /// Output of the iterator over open sockets, if it could be attached.
     pub open_sockets: Option<File>,
@@ -157,6 +159,7 @@ impl HookSet {
         let mut object = load_object(config, layout)?;
         let maps = take_ring_maps(&mut object)?;
         let drops = DropMaps { pairs: take_map(&mut object, "DROPS")?, reasons: take_map(&mut object, "REASONS")? };
+        let dns = take_dns_maps(&mut object)?;
         // Set the scope before anything is attached, so that nothing outside of it is ever reported.
         let cgroups = Some(take_map(&mut object, "CGROUPS")?).filter(|_| layout.has_cgroup_fields());
         let scope = TraceScope::open(take_map(&mut object, "SCOPE")?, cgroups, config)
@@ -185,12 +188,13 @@ impl HookSet {
                     state
                 }
                 (AttachPoint::OnDemand, _) => load_on_demand(&mut object, hook)?,
+                (AttachPoint::Cgroup(_), _) if !config.dns && hooks::DNS.contains(&hook.name) => HookState::Off,
                 (AttachPoint::Cgroup(direction), Ok(cgroup)) => attach_to_cgroup(&mut object, hook, cgroup, direction)?,
                 (AttachPoint::Cgroup(_), Err(state)) => state.clone(),
             };
             statuses.push(hook.status(state)?);
         }
-        Ok(LoadedProbes { hooks: Self { object: Some(object), statuses }, maps, drops, scope, open_sockets })
+        Ok(LoadedProbes { hooks: Self { object: Some(object), statuses }, maps, drops, dns, scope, open_sockets })
     }
 
     /// Scans one slice of the tracked sockets and returns how many were gone. Returns `None` if there is no such slice
@@ -271,6 +275,9 @@ fn load_object(config: &ProbeConfig, layout: &KernelLayout) -> Result<Ebpf, Prob
     loader.map_max_entries("EVENTS", config.ring_bytes);
     loader.map_max_entries("LIVE", slots);
     loader.map_max_entries("OVERFLOW", overflow).map_max_entries("OLDER_SOCKETS", sockets);
+    for (name, with_dns, without) in dns::MAP_SIZES {
+        loader.map_max_entries(name, if config.dns && config.first_bytes { with_dns } else { without });
+    }
     loader.override_global("LIVE_MASK", &mask, true);
     loader.override_global("MAX_OVERFLOW", &overflow, true);
     let idle = u32::from(config.idle);
@@ -293,6 +300,18 @@ fn take_ring_maps(object: &mut Ebpf) -> Result<RingMaps, ProbeError> {
         .inspect_err(|error| tracing::warn!(%error, "cannot read the log messages of the eBPF programs"))
         .ok();
     Ok(RingMaps { events, counters, logger })
+}
+
+fn take_dns_maps(object: &mut Ebpf) -> Result<DnsMaps, ProbeError> {
+    Ok(DnsMaps {
+        tries: take_map(object, "DNS_TRIES")?,
+        questions: take_map(object, "DNS_QUESTIONS")?,
+        clients: take_map(object, "DNS_CLIENTS")?,
+        names: take_map(object, "DNS_NAMES")?,
+        labels: take_map(object, "DNS_LABELS")?,
+        harmless: take_map(object, "DNS_HARMLESS")?,
+        unread: take_map(object, "DNS_UNREAD")?,
+    })
 }
 
 fn take_map<M: TryFrom<Map>>(object: &mut Ebpf, name: &str) -> Result<M, ProbeError>

@@ -64,6 +64,10 @@ pub struct RunArgs {
     /// Without them, more verdicts are undetermined, and failed requests are not reported
     #[arg(long, value_name = "ON|OFF", default_value = "on")]
     pub first_bytes: Switch,
+    /// Read the DNS questions of pods and the status of their answers, to report look-ups that fail. Only the names of
+    /// failed look-ups are kept. `--first-bytes off` turns this off too
+    #[arg(long, value_name = "ON|OFF", default_value = "on")]
+    pub dns: Switch,
     /// Set the time limit for a verdict, counted from when the connection is established. The verdict can come later if
     /// a proxy is still connecting, a pod is missing from the facts, or neither side has sent data
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_duration)]

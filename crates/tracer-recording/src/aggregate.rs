@@ -19,6 +19,7 @@ use std::hash::{BuildHasher, Hash, RandomState};
 use std::net::IpAddr;
 use std::time::Duration;
 use tracer_engine::record::{Attribution, EvidenceKind, FlowRecord, Party, Traffic};
+use tracer_engine::socket::LookupResult;
 use tracer_istio::gap::GapKind;
 use tracer_istio::net::Ktime;
 use tracer_istio::verdict::{Class, Reason, Symptom};
@@ -64,7 +65,7 @@ pub struct DifferingFields {
     pub client: bool,
     pub server: bool,
     pub port: bool,
-    /// The host that was asked of a gateway.
+    /// The host that was asked of a gateway, or of DNS.
     pub host: bool,
 }
 
@@ -121,6 +122,8 @@ struct CoarseKey<'r> {
     repeated_syn: bool,
     /// Whether the first request got an error or no answer. Such a flow must not be counted as one that worked.
     lacks_success: bool,
+    /// The result of a DNS look-up. Not all results have a reason.
+    lookup: Option<LookupResult>,
 }
 
 /// The second part of a group's key.
@@ -135,6 +138,8 @@ struct FineKey<'r> {
     statuses: Option<(Option<u16>, Option<u8>)>,
     /// The host that was asked of a gateway, if it leads to a backend. Anybody can make up other hosts.
     host: Option<&'r str>,
+    /// The name of a DNS look-up, unless it is only an example.
+    name: Option<&'r str>,
 }
 
 #[derive(Hash)]
@@ -255,7 +260,7 @@ impl RecordLimiter {
     /// Returns the key of a flow's group. If a pod has too many groups, its further flows are grouped only by
     /// `CoarseKey`.
     fn group_key(&self, owner: &RecordOwner, record: &FlowRecord, is_interim: bool) -> u64 {
-        let FlowRecord { client, server, verdict, traffic, revises, symptom, failure, gateway, .. } = record;
+        let FlowRecord { client, server, verdict, traffic, revises, symptom, failure, gateway, lookup, .. } = record;
         let coarse = CoarseKey {
             owner,
             class: verdict.class,
@@ -267,6 +272,7 @@ impl RecordLimiter {
             is_interim,
             repeated_syn: record.syn_retransmits > 0,
             lacks_success: record.evidence.iter().any(|line| line.kind == EvidenceKind::NoSuccess),
+            lookup: lookup.as_ref().map(|lookup| lookup.result),
         };
         let fine = FineKey {
             client: PeerKey::of(client).unwrap_or(PeerKey::External),
@@ -276,6 +282,7 @@ impl RecordLimiter {
             traffic: *traffic,
             statuses: failure.as_ref().map(|failure| (failure.status, failure.grpc_status)),
             host: gateway.as_ref().filter(|own| !own.backends.is_empty()).and_then(|own| own.host.as_deref()),
+            name: lookup.as_ref().filter(|own| !own.other_names).map(|own| &*own.name),
         };
         let key = self.hasher.hash_one((&coarse, &fine));
         if self.tickets.contains_key(&key) || self.groups.has_room(owner) { key } else { self.hasher.hash_one(coarse) }
@@ -345,6 +352,7 @@ impl DifferingFields {
         self.client |= one.client.ip != other.client.ip;
         self.server |= one.server.ip != other.server.ip;
         self.port |= one.server.port != other.server.port;
+        self.host |= one.lookup != other.lookup;
         let [one, other] = [one, other].map(|record| record.gateway.as_ref().map(|own| (&own.host, own.other_hosts)));
         self.host |= one != other;
     }

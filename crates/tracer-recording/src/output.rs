@@ -12,8 +12,13 @@ use tracer_system::clock::Epoch;
 
 /// Texts that identify without parsing the lines for which [`OutputRecord::is_kept_apart`] is true. The text before
 /// `"class"` distinguishes the record's own class from that of a candidate.
-pub const KEPT_APART_TEXTS: [&str; 4] =
-    [r#"},"class":"rejected""#, r#""revises":{"class":"rejected""#, r#""scope":"failure""#, LOSS_TEXT];
+pub const KEPT_APART_TEXTS: [&str; 5] = [
+    r#"},"class":"rejected""#,
+    r#""revises":{"class":"rejected""#,
+    r#""scope":"failure""#,
+    r#""scope":"lookup""#,
+    LOSS_TEXT,
+];
 
 /// A record on its way to the sinks. The first sink that needs the record's JSON creates it for all sinks.
 #[derive(Debug)]
@@ -99,16 +104,19 @@ impl OutputRecord {
             if let Some(gateway) = &mut public.gateway {
                 gateway.other_hosts |= repeated.various.host;
             }
+            if let Some(lookup) = &mut public.lookup {
+                lookup.other_names |= repeated.various.host;
+            }
         }
         Some(public)
     }
 
     /// Returns whether the record is kept apart from the healthy traffic, so that this traffic cannot evict it. These
-    /// are failures, rejected flows, the records that revise a rejection, and notices of loss.
+    /// are failures, DNS look-ups, rejected flows, the records that revise a rejection, and notices of loss.
     pub fn is_kept_apart(&self) -> bool {
         match &self.content {
             OutputContent::Flow(record, _) => {
-                record.scope == VerdictScope::Failure
+                matches!(record.scope, VerdictScope::Failure | VerdictScope::Lookup)
                     || record.verdict.class == Class::Rejected
                     || matches!(record.revises, Some((Class::Rejected, _)))
             }

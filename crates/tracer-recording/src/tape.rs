@@ -41,7 +41,8 @@ use zstd::Encoder;
 ///    wall clock.
 /// 3. A new kind of input reports a socket that disappeared without a close event.
 /// 4. New kinds of inputs report what follows a connection's first bytes.
-/// 5. The objects of gateways, and an input that reports whether their routes are kept.
+/// 5. The objects of gateways, and an input that reports whether their routes are kept. DNS look-ups, and `dns` in the
+///    header.
 pub const VERSION: u32 = 5;
 
 /// One input of the engine, as its source delivered it.
@@ -106,6 +107,7 @@ struct HeaderVersion {
 }
 
 #[derive(Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "the keys of a stored format")]
 struct HeaderLine {
     mesh_tracer_tape: u32,
     recorded_by: String,
@@ -119,6 +121,8 @@ struct HeaderLine {
     attached_ns: Option<u64>,
     #[serde(default = "default_true")]
     first_bytes: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    dns: bool,
     istio_namespace: String,
     revisions: Vec<String>,
     verdict_deadline_ms: u64,
@@ -167,6 +171,7 @@ impl TapeHeader {
             started: *started,
             attached_ns: engine.attached.map(|attached| attached.0),
             first_bytes: engine.first_bytes,
+            dns: engine.dns,
             istio_namespace: namespace.clone(),
             revisions: revisions.clone(),
             verdict_deadline_ms: to_millis(engine.verdict_deadline),
@@ -187,6 +192,7 @@ impl TapeHeader {
             verdict_deadline: Duration::from_millis(line.verdict_deadline_ms),
             stall_deadline: Duration::from_millis(line.stall_deadline_ms),
             first_bytes: line.first_bytes,
+            dns: line.dns,
             pods_of_all_nodes: line.pods_of_all_nodes,
             attached: line.attached_ns.map(Ktime).or_else(|| to_kernel_time(line.started?, line.boot)),
             ..EngineConfig::default()

@@ -29,6 +29,8 @@ const ENDS_PER_CONNECTION: f64 = 2.0;
 /// The number of packets that the probes see for each message of `tracer-lab ping-pong`. They see the message and its
 /// answer, each of them twice: when it is sent and when it is received. Separate ACKs are not counted.
 const PACKETS_PER_MESSAGE: f64 = 4.0;
+/// Each packet passes the program for TCP and the one for DNS.
+const PROGRAMS_PER_PACKET: f64 = 2.0;
 const MESSAGES: u64 = 200_000;
 const BULK_BYTES: u64 = 4_000_000_000;
 const STEADY_RATE: u32 = 20_000;
@@ -83,6 +85,7 @@ pub(crate) fn run_kernel_bench(workspace: &Workspace, plan: KernelBenchPlan, jso
     let environment = BenchEnvironment::prepare(workspace, "bench-kernel")?;
     let mut report = BenchReport::default();
     measure_connections(&environment, plan, &mut report)?;
+    measure_lookups(&environment, plan, &mut report)?;
     measure_packets(&environment, plan, &mut report)?;
     measure_steady_load(&environment, &mut report)?;
     measure_start_and_idle(&environment, plan, &mut report)?;
@@ -117,6 +120,34 @@ fn measure_connections(environment: &BenchEnvironment, plan: KernelBenchPlan, re
     );
     report.add("connection rate with empty programs, divided by the rate without them", "", speed(idle));
     report.add("connection rate without probes", "connections/s", figure_of(traced, |_, without| count / without.wall));
+    Ok(())
+}
+
+/// Measures a successful DNS look-up, and beside it a connect. Both costs are those of the kernel and the daemon together.
+///
+/// The client and the server of a look-up are on this node, so it is compared with both ends of a connection.
+fn measure_lookups(environment: &BenchEnvironment, plan: KernelBenchPlan, report: &mut BenchReport) -> Result<()> {
+    let count = plan.connections.to_string();
+    let measure = |name, work: &[&str]| {
+        let [pairs] = run_rounds(environment, plan.pairs, [ProbeSetup::MeshTracer], name, work)?;
+        let cost = |pair: &CostPair| {
+            (pair.with.work + pair.with.tracer - pair.without.work) * 1e6 / f64::from(plan.connections)
+        };
+        anyhow::Ok((
+            pairs.iter().map(cost).collect::<Vec<_>>(),
+            figure_of(&pairs, |with, _| with.tracer * 1e6 / f64::from(plan.connections)),
+        ))
+    };
+    let (connects, _) = measure("connections beside look-ups", &["storm", "--connections", &count])?;
+    let connect = connects.iter().sum::<f64>() / connects.len() as f64;
+    report.add("kernel and daemon time, connect and close, both ends", "us", Figure::new(connects));
+    let (service, _) = measure("look-ups of a Service", &["lookups", "--lookups", &count])?;
+    let what = "kernel and daemon time, successful look-up of a Service (A and AAAA)";
+    report.add_with_bound(what, "us", Figure::new(service), Bound::AtMost(connect));
+    let (outside, daemon) = measure("look-ups of an outside name", &["lookups", "--lookups", &count, "--outside"])?;
+    report.add("kernel and daemon time, successful look-up after three search domains", "us", Figure::new(outside));
+    // Only the first second's misses reach the daemon.
+    report.add_with_bound("daemon time of such a look-up", "us", daemon, Bound::AtMost(0.1));
     Ok(())
 }
 
@@ -158,14 +189,14 @@ fn measure_packet_programs(
             environment.run_lab(&["ping-pong", "--messages", &MESSAGES.to_string()])?;
             let after = read_packet_runs(tracer.pid())?;
             ensure!(after.runs > before.runs, "no program ran on the packets of {MESSAGES} messages");
-            *elapsed = (after.nanoseconds - before.nanoseconds) / (after.runs - before.runs);
+            *elapsed = (after.nanoseconds - before.nanoseconds) / (after.runs - before.runs) * PROGRAMS_PER_PACKET;
         }
         totals.push(elapsed[0]);
         differences.push(elapsed[0] - elapsed[1]);
     }
-    let what = "run time of the first-bytes program on a later packet, minus that of an empty program";
+    let what = "run time of the programs on a later packet, minus that of empty programs";
     report.add_with_bound(what, "ns", Figure::new(differences), Bound::AtMost(60.0));
-    report.add("run time of the first-bytes program on a later packet", "ns", Figure::new(totals));
+    report.add("run time of the programs on a later packet", "ns", Figure::new(totals));
     Ok(())
 }
 

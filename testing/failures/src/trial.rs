@@ -134,6 +134,7 @@ impl<'a> Trial<'a> {
                     self.run_in_tap(side, "/usr/sbin/iptables-nft", &rule)?;
                 }
             }
+            ["iptables", side, ref args @ ..] => self.run_in_tap(side, "/usr/sbin/iptables-nft", args)?,
             ["replace-server"] => self.replace_server()?,
             ["keep-replacing-server"] => {
                 while clients.iter_mut().any(|client| matches!(client.child.try_wait(), Ok(None))) {

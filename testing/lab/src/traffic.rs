@@ -4,6 +4,7 @@
 
 pub mod grpc;
 pub mod keep_alive;
+pub mod lookups;
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream};

@@ -174,7 +174,7 @@ async fn find_answer(
         earlier: Vec::new(),
         similar_names: Vec::new(),
         unknown: Vec::new(),
-        unseen: gaps::blind_spots(),
+        unseen: gaps::blind_spots(result.unread_lookups.find_gaps(&result.state, source, range).is_empty()),
         gaps: Vec::new(),
         conclusion: Code::default(),
     };

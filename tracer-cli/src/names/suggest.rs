@@ -2,6 +2,7 @@
 
 use super::ObjectName;
 use std::collections::BTreeSet;
+use tracer_istio::dns::name_distance;
 
 /// The largest number of near matches.
 const MAX_MATCHES: usize = 3;
@@ -17,7 +18,7 @@ pub fn near_matches<'a>(wanted: &ObjectName, known: impl IntoIterator<Item = (&'
     for (namespace, name) in known {
         let ranks = wanted.readings().iter().filter_map(|reading| {
             let is_elsewhere = reading.namespace.as_deref().is_some_and(|own| own != namespace);
-            Some(distance(&reading.name.to_ascii_lowercase(), name)? * 2 + usize::from(is_elsewhere))
+            Some(name_distance(&reading.name.to_ascii_lowercase(), name)? * 2 + usize::from(is_elsewhere))
         });
         if let Some(rank) = ranks.min() {
             best.insert((rank, name.len(), namespace, name));
@@ -40,17 +41,6 @@ pub fn list_choices(choices: &[String]) -> String {
         Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
         _ => choices.join(", "),
     }
-}
-
-/// Returns how far apart two names are, or `None` if they are unrelated.
-fn distance(typed: &str, known: &str) -> Option<usize> {
-    let allowed = if typed.len() < 6 { 1 } else { 2 };
-    let edits = (typed.len().abs_diff(known.len()) <= allowed).then(|| strsim::osa_distance(typed, known));
-    let is_part = |part: &str, whole: &str| {
-        whole.strip_prefix(part).is_some_and(|rest| rest.starts_with('-') || part.len() >= 4)
-            || whole.strip_suffix(part).is_some_and(|rest| rest.ends_with('-'))
-    };
-    edits.filter(|edits| *edits <= allowed).or_else(|| (is_part(typed, known) || is_part(known, typed)).then_some(3))
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Finds out from a daemon's status what its records lack.
 
+use super::lookups::is_dns_hook;
 use super::time_spans::{TimeQuestion, begins_after};
 use crate::units::format_age;
 use jiff::{SignedDuration, Timestamp};
@@ -108,7 +109,9 @@ pub(super) fn check_state(status: &Status, since: Timestamp) -> Vec<(bool, Gap)>
     for hook @ Hook { name, required: _, attached, disabled: _, off_because, missed, last_missed } in &status.hooks {
         if !attached {
             let why = off_because.as_deref().unwrap_or("unknown reason");
-            add(!reads_no_payload(hook), GapKind::HookOff, format!("hook {name} is off: {why}"));
+            // A hook that the user has turned off has a gap of its own.
+            let is_chosen = reads_no_payload(hook) || hook.disabled && is_dns_hook(hook);
+            add(!is_chosen, GapKind::HookOff, format!("hook {name} is off: {why}"));
         } else if *missed > 0 {
             let last = last_missed.map(|time| format!(", last at {time:.0}")).unwrap_or_default();
             let says = format!("the kernel skipped hook {name} {missed} times since the daemon started{last}");

@@ -40,6 +40,8 @@ pub(crate) struct FlowOutline<'l> {
     revises: Option<IgnoredAny>,
     repeated: Option<IgnoredAny>,
     pub(crate) gateway: Option<Box<GatewayVisit>>,
+    #[serde(default)]
+    pub(crate) reads_dns: bool,
 }
 
 /// The names under which the user can ask about a record.
@@ -49,7 +51,7 @@ pub(crate) struct RecordNames<'r> {
     pub(crate) server: EndpointNames<'r>,
     /// The pod behind the called Service, at which a request failed.
     pub(crate) failed_server: EndpointNames<'r>,
-    /// The Host or the server name that the client sent.
+    /// The Host or the server name that the client sent, or the name that it looked up.
     pub(crate) host: Option<&'r str>,
     pub(crate) gateway: Option<&'r GatewayVisit>,
 }
@@ -96,7 +98,7 @@ impl<'l> FlowOutline<'l> {
         let names = [Some(*node), client.namespace, client.pod, server.namespace, server.workload, server.service];
         let is_clean = |name: &str| name.len() <= MAX_NAME && name.bytes().all(|byte| byte.is_ascii_graphic());
         !matches!(*class, "rejected" | "undetermined")
-            && *scope != "failure"
+            && !matches!(*scope, "failure" | "lookup")
             && [symptom, revises, repeated].iter().all(|field| field.is_none())
             && names.into_iter().chain([Some(*class), *reason]).flatten().all(is_clean)
             && self.gateway.iter().all(|own| {
@@ -157,10 +159,11 @@ impl<'r> RecordNames<'r> {
 }
 
 impl<'r> From<&'r Record> for RecordNames<'r> {
-    fn from(Record { client, server, failure, first_bytes, gateway, .. }: &'r Record) -> Self {
+    fn from(Record { client, server, failure, first_bytes, gateway, lookup, .. }: &'r Record) -> Self {
         let failed_server = failure.as_ref().and_then(|failure| failure.server.as_ref());
+        let sent = first_bytes.as_ref().and_then(|payload| payload.host.as_deref().or(payload.sni.as_deref()));
         Self {
-            host: first_bytes.as_ref().and_then(|payload| payload.host.as_deref().or(payload.sni.as_deref())),
+            host: sent.or(lookup.as_ref().map(|lookup| &*lookup.name)),
             gateway: gateway.as_deref(),
             client: EndpointNames {
                 ip: Some(client.ip),

@@ -31,7 +31,7 @@ pub(crate) struct SourceState {
     without_status: u64,
     /// One message for each node that did not answer.
     pub(crate) missing_nodes: Vec<String>,
-    tapes: Vec<Arc<PlayedTape>>,
+    pub(super) tapes: Vec<Arc<PlayedTape>>,
     /// The time of the lines of a journal, a store or a daemon, or that of the inputs of a tape.
     pub(crate) spans: TimeSpans,
     /// The part of `spans` that is not only from a failure journal. `None` unless a failure journal was read apart.

@@ -3,6 +3,7 @@
 mod failures;
 pub(crate) mod flow_records;
 mod gateways;
+mod lookups;
 mod retries;
 mod scenarios;
 mod states;
@@ -377,7 +378,7 @@ fn wraps_text_to_the_width_of_a_terminal() {
 
 fn status() -> Value {
     json!({"version": "v1", "program": "mesh-tracer", "node": "n1", "kernel": "6.18", "pid": 1, "started": time(0),
-           "failures_since": time(0), "time": time(100), "ready": true, "waiting_for": [], "hooks": [], "events": [], "untracked_sockets": 0,
+           "failures_since": time(0), "time": time(100), "ready": true, "waiting_for": [], "hooks": [{"name": "dns/ingress", "required": false, "attached": true, "missed": 0}], "events": [], "untracked_sockets": 0,
            "facts": [], "records": {"made": 1, "journal_written": 0, "journal_lost": 0, "readers": 0,
            "readers_dropped": 0, "readers_skipped": 0}, "memory": {"rss_anon_bytes": 0, "rss_bytes": 0}})
 }
@@ -524,13 +525,15 @@ fn lists_the_limitations_of_a_daemon() {
         json!([{"kind": "Pod", "objects": 3, "synced": synced, "age_seconds": 9, "state": "failing", "why": why,
                 "heard_seconds": 75, "malformed": 0}])
     };
-    let hook = |attached: bool, missed: u64| json!([{"name": "kfree_skb", "required": false, "attached": attached, "off_because": "no BTF", "missed": missed}]);
+    let dns = &status()["hooks"][0];
+    let hook = |attached: bool, missed: u64| json!([dns, {"name": "kfree_skb", "required": false, "attached": attached, "off_because": "no BTF", "missed": missed}]);
     for (key, value, words) in [
         ("ready", json!(false), "not-ready"),
         ("failures_since", Value::Null, "later-requests"),
         ("untracked_sockets", json!(4), "sockets-untracked 4 sockets"),
         ("hooks", hook(false, 0), "hook-off hook kfree_skb is off: no BTF"),
         ("hooks", hook(true, 2), "hook-off the kernel skipped hook kfree_skb 2 times"),
+        ("hooks", json!([]), "dns-lookups DNS was not read on node n1"),
         ("facts", facts(true, Some("403: ask for the role")), "facts Pod: failing, last contact 1m15s ago: 403"),
         ("facts", facts(false, None), "facts Pod: initial sync not complete"),
     ] {
@@ -545,7 +548,8 @@ fn lists_the_limitations_of_a_daemon() {
 
 #[test]
 fn the_state_of_a_daemon_is_a_gap_only_if_it_can_hide_a_failure_in_the_range() {
-    let skipped = |last: Value| json!([{"name": "kfree_skb", "required": false, "attached": true, "missed": 1, "last_missed": last}]);
+    let dns = &status()["hooks"][0];
+    let skipped = |last: Value| json!([dns, {"name": "kfree_skb", "required": false, "attached": true, "missed": 1, "last_missed": last}]);
     let withheld = |kind: &str| json!([{"kind": kind, "objects": 0, "synced": false, "age_seconds": 9, "state": "withheld", "malformed": 0}]);
     for (key, value, conclusion) in [
         ("hooks", skipped(json!(time(0))), "clear"),

@@ -36,8 +36,8 @@ const COUNTS_INTERVAL: Duration = Duration::from_millis(200);
 /// the most expensive work.
 const IDLE_COUNTS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval at which the probes' counts of dropped packets are read. The probes keep counting in the kernel between
-/// two reads, so no dropped packet is missed.
+/// The interval at which the probes' counts of dropped packets and their DNS answers are read. The probes keep both in
+/// the kernel between two reads.
 const DROPS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The interval between two scans for requests that hang.
@@ -81,7 +81,7 @@ impl ProbeForwarder {
                         sweep.reset_after(SWEEP_AFTER_LOSS);
                     }
                 }
-                _ = drops.tick() => self.forward_drop_counts().await?,
+                _ = drops.tick() => self.forward_polled().await?,
                 _ = waits.tick(), if self.probes.reads_first_bytes() => {
                     if let Err(error) = self.probes.find_waiting_requests() {
                         warn!("{error}");
@@ -111,13 +111,15 @@ impl ProbeForwarder {
             }
             self.forward(events).await;
         }
-        self.forward_drop_counts().await?;
+        self.forward_polled().await?;
         self.read_counts().await.map(drop)
     }
 
-    async fn forward_drop_counts(&mut self) -> Result<(), ProbeError> {
+    /// Sends what does not come through the ring buffer: DNS look-ups, counts of drops, and a full conntrack table.
+    async fn forward_polled(&mut self) -> Result<(), ProbeError> {
+        let lookups = self.probes.take_lookups(clock::ktime());
         let counts = self.probes.take_drop_counts(clock::ktime())?;
-        self.forward_after_pending(counts.into_iter().map(KernelEvent::DropCount)).await;
+        self.forward_after_pending(lookups.into_iter().chain(counts.into_iter().map(KernelEvent::DropCount))).await;
         if let Some(size) = self.conntrack.check() {
             self.forward_after_pending([KernelEvent::ConntrackFull(ConntrackFull { at: clock::ktime(), size })]).await;
         }

@@ -160,7 +160,9 @@ impl EventCorrelator {
         if *revises == Some((verdict.class, verdict.reason)) || self.is_reported_by_other_node(record) {
             return None;
         }
-        let regarding = match (&server.identity, &server.service) {
+        // A name that does not resolve is the client's problem, and the DNS server's namespace should not see it.
+        let subject = if record.lookup.is_some() { client } else { server };
+        let regarding = match (&subject.identity, &subject.service) {
             (Attribution::Pod(pod), _) => InvolvedObject::Pod(pod.pod.clone()),
             (Attribution::Service(service), _) | (_, Some(service)) => InvolvedObject::Service(service.clone()),
             _ => return None,

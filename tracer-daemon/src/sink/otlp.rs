@@ -155,7 +155,7 @@ impl RecordExporter {
     /// `undetermined`.
     fn is_full(&self, flow: &FlowRecord) -> bool {
         // Summaries count flows, so they have no place for a failure.
-        if flow.scope == VerdictScope::Failure {
+        if matches!(flow.scope, VerdictScope::Failure | VerdictScope::Lookup) {
             return true;
         }
         let was_connecting = (flow.syn_retransmits > 0).then_some(Class::Undetermined);

@@ -227,6 +227,8 @@ impl Classification {
             simulation: Simulation { as_of, calls: self.calls, remaining: self.remaining },
             failure: self.failure,
             gateway: self.gateway,
+            lookup: None,
+            reads_dns: false,
             client,
             server,
         }
@@ -328,6 +330,8 @@ pub(crate) fn unmatched_syn_record(
         simulation: Simulation { as_of: *first, calls: SmallVec::new(), remaining: SmallVec::new() },
         failure: None,
         gateway: None,
+        lookup: None,
+        reads_dns: false,
     })
 }
 

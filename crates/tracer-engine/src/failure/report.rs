@@ -95,6 +95,8 @@ pub(super) fn failure_record(case: &Case<'_>, group: &Group, finding: Finding) -
         simulation: Simulation { as_of: seen.at, calls, remaining: remaining.into_iter().collect() },
         failure: Some(Box::new(failure)),
         gateway: gateway.map(Box::new),
+        lookup: None,
+        reads_dns: false,
     })
 }
 

@@ -9,7 +9,7 @@ use crate::socket::{Direction, Payload, Socket, SocketChange, SocketOwner, Trans
 use smallvec::SmallVec;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use tracer_istio::net::ZTUNNEL_MARK;
-use tracer_istio::net::{CgroupId, HBONE_PORT, INBOUND_PORT, OUTBOUND_PORT};
+use tracer_istio::net::{CgroupId, DNS_PROXY_PORT, HBONE_PORT, INBOUND_PORT, OUTBOUND_PORT};
 use tracer_istio::verdict::sidecar_address::SIDECAR_ADDRESSES;
 
 /// The purpose of a socket, judged by owner, ports and addresses.
@@ -56,8 +56,6 @@ pub struct ProxySettings {
 /// Istio's default for the proxy's user ID and group ID.
 pub const PROXY_ID: u32 = 1337;
 
-/// The port of the DNS server in ztunnel, and in a sidecar's agent. DNS over TCP is redirected to it.
-const DNS_PROXY_PORT: u16 = 15053;
 /// The source addresses that istio-cni gives to a node's own connections to its ambient pods, such as the kubelet's
 /// health checks (`HostProbeSNATIP` and `HostProbeSNATIPV6` of `cni/pkg/config`). These connections bypass ztunnel.
 const NODES_OWN_CLIENTS: [IpAddr; 2] = [

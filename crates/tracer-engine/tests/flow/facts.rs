@@ -2,7 +2,7 @@
 
 #[expect(dead_code, reason = "the tests of tracer-istio use the rest")]
 #[path = "../../../tracer-istio/tests/walk/mesh.rs"]
-mod mesh;
+pub(crate) mod mesh;
 
 use mesh::{Mesh, addr, config_map, key};
 use std::time::Duration;

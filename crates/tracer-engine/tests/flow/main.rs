@@ -15,6 +15,7 @@ mod identity;
 mod lab;
 mod late_facts;
 mod lifecycle;
+mod lookups;
 mod meshes;
 mod network_policy;
 mod new_pods;

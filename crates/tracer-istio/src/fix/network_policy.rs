@@ -137,7 +137,7 @@ pub(crate) fn find_intended_connections(index: &Index, call: &Call, as_of: Ktime
 }
 
 /// Returns the policy that admits a connection on one side.
-fn admit(index: &Index, connection: &WireConnection, side: &SideCheck<'_>) -> Option<ProposedObject> {
+pub(super) fn admit(index: &Index, connection: &WireConnection, side: &SideCheck<'_>) -> Option<ProposedObject> {
     let (pod, direction) = (&side.pod, side.direction);
     let namespace = &pod.key.namespace;
     let own = WorkloadSelector::find(index, pod).filter(|_| !pod.host_network)?;

@@ -299,6 +299,48 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
     NetworkPolicyDenied / PolicyIngress:
         "NetworkPolicies isolate the destination, or its waypoint, for ingress and none of their rules admits this connection, so the network plugin drops it."
         "If the call is intended, add an ingress rule for the client and the port that is on the wire: the target port, or 15008 in ambient mode." Admitted,
+    DnsNameNotFound / ServiceMissing:
+        "The client looked up a Service that does not exist, so it made no connection."
+        "Correct the name in the client's settings, or create the Service.",
+    DnsNameNotFound / ServiceInOtherNamespace:
+        "The client looked up a Service in the wrong namespace, so it made no connection."
+        "Call the Service as `NAME.NAMESPACE`; a name without a namespace means that of the client.",
+    DnsNameNotFound / NoReadyPod:
+        "The client looked up a headless Service or one of its pods, and DNS lists only the pods that are ready."
+        "Check the Service's selector and why its pods are not ready; if they need each other in order to become ready, set `publishNotReadyAddresses: true`.",
+    DnsNameNotFound / PodNameMissing:
+        "The client looked up a pod of a Service, and DNS has no such name."
+        "Check the pod's name and the number of replicas; a pod has a DNS name only under the headless Service that its `subdomain`, or the `serviceName` of its StatefulSet, names.",
+    DnsNameNotFound / ExternalName:
+        "The client looked up a Service of type ExternalName, and DNS gave no address for it."
+        "Check that the Service's `externalName` is a full DNS name that resolves.",
+    DnsNameNotFound / ServiceExists:
+        "DNS gave no address for a Service that should have one now."
+        "If the Service or its pod is new, retry once DNS has forgotten its denial, by default after 30 s; otherwise check the client's `dnsPolicy` and the log of the cluster's DNS.",
+    DnsNameNotFound / ServiceEntryHost:
+        "The client looked up the host of a ServiceEntry, which only Istio's DNS proxy can resolve unless DNS has it too."
+        "Add a DNS record, or set `ISTIO_META_DNS_CAPTURE: \"true\"` in the client's `proxyMetadata`, and check that the ServiceEntry has an address and is exported to the client's namespace.",
+    DnsNameNotFound / OutsideName:
+        "The client looked up a name that is no Service of this cluster, and DNS has no address for it."
+        "Check the name's spelling; for a private zone, check that the cluster's DNS forwards it to a server that has it.",
+    DnsNoAnswer / PolicyEgress:
+        "The client's DNS questions got no answer, and the NetworkPolicies that isolate it for egress do not admit them."
+        "Add an egress rule for the DNS server, on UDP and TCP.",
+    DnsNoAnswer / PolicyIngress:
+        "The client's DNS questions got no answer, and the NetworkPolicies that isolate the DNS server do not admit them."
+        "Add an ingress rule for the client to the DNS server, on UDP and TCP.",
+    DnsNoAnswer / NoReadyEndpoint:
+        "The client's DNS questions got no answer, and the DNS server's Service has no ready endpoint."
+        "Check why the pods of the DNS server are not ready.",
+    DnsNoAnswer / OtherNamesAnswered:
+        "The DNS server denied some names of the client's search path, and then gave no answer for another one."
+        "Check whether the DNS server reaches the servers to which it forwards this name, and whether the network loses packets.",
+    DnsServerError / Servfail:
+        "The DNS server answered SERVFAIL, so the client made no connection."
+        "Read the log of the DNS server, which usually could not get a valid answer from the servers to which it forwards this name.",
+    DnsServerError / QueryRefused:
+        "The DNS server refused the client's question, so the client made no connection."
+        "Check the client's `dnsPolicy` and `dnsConfig`, and whether the server has a zone or a forwarder for this name and admits the client.",
     StalePodIp / WaypointNotReady:
         "The client's ztunnel tried to reach the destination's waypoint at a pod that no longer exists."
         "Retry; if it continues, check the pods of the waypoint, and what the client's ztunnel knows of them (`istioctl ztunnel-config workloads`).",

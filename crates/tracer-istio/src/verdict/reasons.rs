@@ -151,6 +151,8 @@ const GATEWAY_LISTENERS: &str = "istioctl proxy-config listeners SERVER   # the 
 const ENDPOINTS: &str = "istioctl proxy-config endpoints CLIENT --cluster 'outbound|PORT||SERVICE'";
 const INBOUND: &str = "istioctl proxy-config listeners SERVER --port 15006   # the filter chains of PORT";
 const DESCRIBE: &str = "istioctl experimental describe pod SERVER   # Services, ports, PeerAuthentication";
+const RESOLVE: &str = "kubectl exec CLIENT -- getent ahosts NAME   # no output: the name has no address";
+const RESOLVER: &str = "kubectl exec CLIENT -- cat /etc/resolv.conf   # the servers and the search path";
 const POLICIES: &str = "kubectl get peerauthentication -A";
 const IP_OWNER: &str = "kubectl get pods -A -o wide --field-selector status.podIP=IP   # the owner of the address";
 const SLICES: &str = "kubectl get endpointslices -A -o wide | grep IP   # its Services and ports";
@@ -496,6 +498,21 @@ reasons! {
         "Read the server's log for that time: an error in a handler, or a write timeout, ends a response after its status is sent."
         log "Both proxies: the response's own status, such as `200`, with `UPE`, `UC` or `UR` and `upstream_reset_after_response_started`.",
         confirm [SERVER_LOG, "kubectl logs SERVER --since=10m"];
+    DnsNameNotFound = "dns-name-not-found": Rejected, Runtime, Observed, alerts [Failed], traits [WorkingRoute, Lasting]
+        "DNS has no address for the name that the client looked up, so the client made no connection."
+        "Correct the name in the client's settings, or create the Service or the DNS record."
+        log "None: the request never reaches a proxy. The application logs `no such host`, `Name or service not known` or `UnknownHostException`.",
+        confirm [RESOLVE, RESOLVER, "kubectl get services -A"];
+    DnsNoAnswer = "dns-no-answer": Rejected, Runtime, Observed, alerts [Failed], traits [WorkingRoute]
+        "The client's DNS questions got no answer, so the client made no connection."
+        "Check that the DNS server runs and is not overloaded, and that no firewall drops port 53 on the way to it."
+        log "None: the request never reaches a proxy. The application logs `i/o timeout` or `Temporary failure in name resolution`.",
+        confirm [RESOLVE, RESOLVER, "kubectl get pods -n kube-system -l k8s-app=kube-dns -o wide", "kubectl get networkpolicy -A"];
+    DnsServerError = "dns-server-error": Rejected, Runtime, Observed, alerts [Failed], traits [WorkingRoute]
+        "The DNS server answered the client's look-up with an error, so the client made no connection."
+        "Read the log of the DNS server."
+        log "None: the request never reaches a proxy. The application logs `server misbehaving` or `Temporary failure in name resolution`.",
+        confirm [RESOLVE, "kubectl logs -n kube-system -l k8s-app=kube-dns --since=10m"];
     Passthrough = "passthrough": Unmeshed, Runtime, Predicted, alerts [Plaintext], traits []
         "The client's proxy has no route for this address and forwarded the bytes unchanged."
         "If the call needs mutual TLS, declare the port in a headless Service that selects the pod."

@@ -420,10 +420,12 @@ fn covers_every_reason_and_cause() {
         .collect();
     // `walk` never returns the cause `ConfigurationTooNew`. `tests/flow/late_facts.rs` tests this cause.
     // The tests of `explain` cover the reasons and causes of gateways, and demand a case for each of them.
+    // `tests/flow/lookups.rs` of tracer-engine does the same for failed DNS look-ups.
     let is_here = |reason: Reason, cause: Option<Cause>| {
         cause != Some(Cause::ConfigurationTooNew)
             && cause < Some(Cause::GatewaySelectsNoPod)
             && !reason.code().starts_with("gateway-")
+            && !matches!(reason, Reason::DnsNameNotFound | Reason::DnsNoAnswer | Reason::DnsServerError)
     };
     for (reason, cause, _) in reason_rows().filter(|(reason, cause, _)| is_here(*reason, *cause)) {
         // `reason_rows` has a row without a cause for every reason, even if the reason never occurs alone. Any test of

@@ -39,7 +39,7 @@ const REQUIRED_HOOK: &str = "inet_sock_set_state";
 
 /// The first kernel version on which each hook can be attached and is useful. Most of the programs call
 /// `bpf_get_socket_cookie`. Tracing programs can use this helper only on Linux 5.12 and later.
-const FIRST_KERNELS: [(&str, (u32, u32)); 13] = [
+const FIRST_KERNELS: [(&str, (u32, u32)); 15] = [
     ("tcp_destroy_sock", (5, 12)),
     ("tcp_receive_reset", (5, 12)),
     ("tcp_send_reset", (5, 12)),
@@ -53,6 +53,8 @@ const FIRST_KERNELS: [(&str, (u32, u32)); 13] = [
     ("iter/task_file", (5, 12)),
     ("gone_sockets", (5, 13)),
     ("waiting_requests", (5, 13)),
+    ("dns/ingress", (5, 8)),
+    ("dns/egress", (5, 8)),
 ];
 
 #[tokio::test]
@@ -97,7 +99,7 @@ async fn without_cgroup2_only_the_first_bytes_are_missing() {
     let config = ProbeConfig { cgroup2: Some(PathBuf::from("/proc")), ..ProbeConfig::default() };
     let probes = Probes::load(&config).unwrap_or_else(|error| panic!("{error}"));
     for hook in probes.hooks() {
-        match (&hook.state, hook.name.starts_with("cgroup_skb")) {
+        match (&hook.state, hook.name.ends_with("gress")) {
             (HookState::Attached, false) => {}
             (HookState::Absent { why }, true) => assert!(why.starts_with("/proc is not a cgroup2"), "{why}"),
             other => panic!("{}: {other:?}", hook.name),
@@ -167,7 +169,9 @@ const ERRNOS: [(i32, &str); 3] = [(libc::EPERM, "EPERM"), (libc::EACCES, "EACCES
 
 /// Pairs of hook name and program name, for the hooks where the two differ. The kernel keeps only the first 15
 /// characters of a program's name.
-const PROGRAM_NAMES: [(&str, &str); 3] = [
+const PROGRAM_NAMES: [(&str, &str); 5] = [
+    ("dns/ingress", "dns_received"),
+    ("dns/egress", "dns_sent"),
     ("cgroup_skb/egress", "first_bytes_sen"),
     ("cgroup_skb/ingress", "first_bytes_rec"),
     ("iter/task_file", "open_sockets"),

@@ -8,6 +8,7 @@ mod connections;
 mod conntrack;
 mod coverage;
 mod dialogue;
+mod dns;
 mod drops;
 mod harness;
 mod loading;

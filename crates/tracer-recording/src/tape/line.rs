@@ -4,10 +4,12 @@
 //! added to one of these types, this file does not compile until it handles the field.
 
 mod dialogue;
+mod lookup;
 
 use super::TapeInput;
 use dialogue::{Answer, Dialogue, Stall, Wait};
 use jiff::Timestamp;
+use lookup::LookupLine;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
@@ -24,6 +26,7 @@ pub(super) enum TapeLine<'a> {
     Socket(SocketLine),
     Dropped(DroppedLine),
     DropCount(DropCountLine),
+    Lookup(LookupLine),
     CgroupOwner {
         at: u64,
         cgroup: u64,
@@ -56,6 +59,7 @@ impl<'a> From<&'a TapeInput> for TapeLine<'a> {
             TapeInput::Kernel(KernelEvent::Socket(event)) => TapeLine::Socket(event.into()),
             TapeInput::Kernel(KernelEvent::Dropped(dropped)) => TapeLine::Dropped(dropped.into()),
             TapeInput::Kernel(KernelEvent::DropCount(count)) => TapeLine::DropCount(count.into()),
+            TapeInput::Kernel(KernelEvent::Lookup(event)) => TapeLine::Lookup(event.into()),
             TapeInput::Kernel(KernelEvent::CgroupOwner(CgroupOwner { at, cgroup, pod })) => {
                 TapeLine::CgroupOwner { at: at.0, cgroup: cgroup.0, pod: pod.clone() }
             }
@@ -77,6 +81,7 @@ impl TapeLine<'_> {
             TapeLine::Socket(event) => TapeInput::Kernel(KernelEvent::Socket(event.into())),
             TapeLine::Dropped(dropped) => TapeInput::Kernel(KernelEvent::Dropped(dropped.into())),
             TapeLine::DropCount(count) => TapeInput::Kernel(KernelEvent::DropCount(count.into())),
+            TapeLine::Lookup(line) => TapeInput::Kernel(KernelEvent::Lookup(line.into())),
             TapeLine::CgroupOwner { at, cgroup, pod } => {
                 let owner = CgroupOwner { at: Ktime(at), cgroup: CgroupId(cgroup), pod };
                 TapeInput::Kernel(KernelEvent::CgroupOwner(owner))

@@ -94,6 +94,8 @@ pub(crate) fn rejected() -> FlowRecord {
         proxy_logs: Vec::new(),
         failure: None,
         gateway: None,
+        lookup: None,
+        reads_dns: false,
         simulation: Simulation { as_of: Ktime(0), calls: smallvec![], remaining: smallvec![] },
     }
 }

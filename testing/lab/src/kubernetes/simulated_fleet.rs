@@ -237,7 +237,9 @@ fn daemon_pod(number: u32) -> Value {
 fn status(node: &str) -> Value {
     json!({
         "version": "v1", "program": "mesh-tracer", "node": node, "kernel": "6.18", "pid": 1, "started": TIME,
-        "time": TIME, "ready": true, "waiting_for": [], "hooks": [], "events": [], "untracked_sockets": 0, "facts": [],
+        "time": TIME, "ready": true, "waiting_for": [],
+        "hooks": [{"name": "dns/ingress", "required": false, "attached": true, "missed": 0}],
+        "events": [], "untracked_sockets": 0, "facts": [],
         "records": {
             "made": 0, "journal_written": 0, "journal_lost": 0, "readers": 0, "readers_dropped": 0, "readers_skipped": 0,
         },

@@ -413,7 +413,12 @@ fn is_visible_to(input: &TapeInput, on_node: &[&PodNetns], pods: &[PodNetns]) ->
         TapeInput::Kernel(KernelEvent::Dropped(dropped)) => {
             is_on_node(dropped.netns) || pods.iter().all(|other| other.is_node || dropped.netns != other.netns)
         }
-        TapeInput::Kernel(KernelEvent::DropCount(_) | KernelEvent::CgroupOwner(_) | KernelEvent::ConntrackFull(_))
+        TapeInput::Kernel(
+            KernelEvent::Lookup(_)
+            | KernelEvent::DropCount(_)
+            | KernelEvent::CgroupOwner(_)
+            | KernelEvent::ConntrackFull(_),
+        )
         | TapeInput::Cluster { .. }
         | TapeInput::Tick(_)
         | TapeInput::Clock(_)

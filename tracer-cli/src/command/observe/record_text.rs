@@ -4,7 +4,7 @@ use crate::command::text::{
     BOLD, DIM, class_style, count, describe_end, describe_failure, describe_reason, describe_response, elide_end,
     join_endpoints, paint, write_fix,
 };
-use crate::records::RecordEndpoint;
+use crate::records::{RecordEndpoint, describe_lookup};
 use std::fmt::{self, Write as _};
 use std::net::SocketAddr;
 use tracer_api::{Evidence, Leg, Record, RepeatedFlows, Symptom};
@@ -87,7 +87,7 @@ fn verdict_details(record: &Record, width: usize) -> String {
 
 fn endpoints(record: &Record, width: usize) -> String {
     let [client, server] = RecordEndpoint::both(record);
-    join_endpoints(&client.short_name(), &server.short_name(), width)
+    join_endpoints(&client.short_name(), &describe_lookup(record).unwrap_or_else(|| server.short_name()), width)
 }
 
 /// Returns the class in capitals, or `CONNECTING` for a connection attempt without an answer.
@@ -96,6 +96,9 @@ fn class_heading(record: &Record) -> String {
 }
 
 fn reason(record: &Record) -> String {
+    if let Some(lookup) = record.lookup.as_ref().filter(|_| record.is_lookup_notice()) {
+        return lookup.result.to_string();
+    }
     if record.reason.is_none() && record.outcome == "still-connecting" {
         return format!("{} SYNs unanswered", record.syn_retransmits + 1);
     }
@@ -116,6 +119,7 @@ fn write_wide_block(record: &Record, out: &mut String) -> fmt::Result {
     let dim = DIM;
     let style = class_style(&record.class);
     let [client, server] = RecordEndpoint::both(record).map(|endpoint| endpoint.long_name());
+    let server = describe_lookup(record).unwrap_or(server);
     writeln!(out, "{client} -> {server}  {} {}", paint(&class_heading(record), style), reason(record))?;
     writeln!(
         out,
@@ -124,7 +128,10 @@ fn write_wide_block(record: &Record, out: &mut String) -> fmt::Result {
     )?;
     writeln!(out, "  from   {}", describe_client(record))?;
     writeln!(out, "  to     {}", describe_server(record))?;
-    writeln!(out, "  how    {}", describe_connection(record))?;
+    match &record.lookup {
+        Some(lookup) => writeln!(out, "  how    DNS over {}, {}", lookup.transport, lookup.result)?,
+        None => writeln!(out, "  how    {}", describe_connection(record))?,
+    }
     if let Some(failure) = &record.failure {
         writeln!(out, "  failed {}", describe_failure(failure, record.flow_count()))?;
     }

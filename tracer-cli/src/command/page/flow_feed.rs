@@ -3,7 +3,7 @@
 use crate::client::{DaemonClient, parse_status};
 use crate::records::{
     OpenReports, RecordSource, RecordStream, RecordedGaps, SourceLine, SourceState, StreamEnd, StreamItem,
-    TimeQuestion, UnreadableGateways,
+    TimeQuestion, UnreadLookups, UnreadableGateways,
 };
 use futures_util::FutureExt;
 use hyper::body::{Body, Bytes, Frame};
@@ -48,6 +48,7 @@ struct FlowFeed {
     has_problems: bool,
     unreadable: UnreadableGateways,
     gaps: RecordedGaps,
+    unread_lookups: UnreadLookups,
     open: OpenReports,
     /// The latest conclusion that was sent.
     sent: Option<PageConclusion>,
@@ -103,6 +104,7 @@ pub(super) async fn stream_records(
         has_problems: false,
         unreadable: UnreadableGateways::default(),
         gaps: RecordedGaps::default(),
+        unread_lookups: UnreadLookups::default(),
         open: OpenReports::default(),
         sent: None,
     };
@@ -184,6 +186,7 @@ impl FlowFeed {
                 return;
             }
             self.unreadable.add(record.gateway.as_deref());
+            self.unread_lookups.add_record(record);
             self.has_problems |= record.traffic == "app" && record.has_problem() && !self.open.try_add(record);
         }
         // Only this server may write a conclusion.
@@ -214,6 +217,7 @@ impl FlowFeed {
         state.cover(source, question, false, &mut coverage);
         coverage.extend(state.find_other_nodes(source, question.range));
         coverage.extend(self.unreadable.find_gap().into_iter().chain(self.gaps.find_gaps()));
+        coverage.extend(self.unread_lookups.find_gaps(state, source, question.range));
         let concluded = PageConclusion {
             gaps: coverage.gaps(),
             conclusion: coverage.conclude(self.has_problems || !self.open.is_empty()).code(),

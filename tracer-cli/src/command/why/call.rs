@@ -19,6 +19,8 @@ pub(super) struct ObservedCall {
     pub(super) payload: Option<u32>,
     /// The host that the client asked a gateway for.
     pub(super) host: Option<u32>,
+    /// Whether the call is a DNS look-up. Its name then takes the place of the server.
+    pub(super) is_lookup: bool,
 }
 
 impl ObservedCall {
@@ -39,13 +41,23 @@ impl ObservedCall {
             by_source: reporter == "source",
             payload: send.filter(|send| !matches!(*send, "none" | "unknown")).map(|send| hash((send, host)) as u32),
             host: names.gateway_host().map(|host| hash(host) as u32),
+            is_lookup: false,
         }
     }
 }
 
 impl From<&Record> for ObservedCall {
     fn from(record: &Record) -> Self {
-        Self::new(&record.into(), &record.reporter, record.first_bytes.as_ref().map(|payload| &*payload.send))
+        let call =
+            Self::new(&record.into(), &record.reporter, record.first_bytes.as_ref().map(|payload| &*payload.send));
+        let Some(lookup) = &record.lookup else { return call };
+        let name = (!lookup.other_names).then_some(&lookup.name);
+        Self {
+            route: hash((&record.client.namespace, &record.client.workload, name)),
+            server: 0,
+            is_lookup: true,
+            ..call
+        }
     }
 }
 

@@ -14,7 +14,7 @@ use super::state::{Success, Successes};
 use super::subject::{NameMatches, Subject};
 use super::tries::{ClientWatch, judge_tries};
 use crate::records::outline::{FlowOutline, RecordNames};
-use crate::records::{RecordedGaps, ReportTraits, SourceLine, SourceState, TimeRange, shared_handshake};
+use crate::records::{RecordedGaps, ReportTraits, SourceLine, SourceState, TimeRange, UnreadLookups, shared_handshake};
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use tracer_api::{Code, Line, PodPlaces, Problem, Record};
@@ -39,6 +39,7 @@ pub(super) struct SearchResult {
     /// The first few assumptions on which the verdicts of the subject's records rest.
     pub(super) assumptions: BTreeSet<String>,
     pub(super) gaps: RecordedGaps,
+    pub(super) unread_lookups: UnreadLookups,
 }
 
 /// The flows and the failed requests of the subject.
@@ -51,6 +52,8 @@ pub(super) struct SubjectFlows {
     failures: HashMap<u64, Report>,
     /// The hashes of the ids of the flows that had a failed request.
     flows_with_failures: HashSet<u64>,
+    /// The DNS look-ups that worked after they had failed.
+    resolved: Vec<Success>,
     table: SeriesTable,
     routes: ClientRoutes,
     matches: NameMatches,
@@ -103,6 +106,7 @@ impl SearchResult {
             .peers
             .add_outline(outline, line, time, range, |server| server.is_none_or(|own| subject.includes(own)));
         self.flow_losses += u64::from(outline.events_lost > 0);
+        self.unread_lookups.add_node(outline.node, outline.reads_dns);
         let (call, verdict) = (ObservedCall::from(outline), (outline.class, outline.reason));
         let has_worked = shows_success(outline.basis, outline.bytes_received, outline.gateway.as_deref())
             && !line.contains(NO_SUCCESS);
@@ -134,6 +138,7 @@ impl SearchResult {
             self.flows.add(subject, record);
             self.state.peers.add_record(record, range, |server| server.is_none_or(|own| subject.includes(own)));
             self.flow_losses += u64::from(record.events_lost > 0);
+            self.unread_lookups.add_record(record);
             let assumed = record.evidence.iter().filter(|line| line.kind == "assumed");
             let room = MAX_ASSUMPTIONS.saturating_sub(self.assumptions.len());
             self.assumptions.extend(assumed.take(room).map(|line| line.says.clone()));
@@ -160,6 +165,14 @@ impl SubjectFlows {
     fn add(&mut self, subject: &Subject, record: &Record) {
         if !self.add_names(subject, &record.into(), &record.node) {
             return;
+        }
+        if record.is_lookup_notice() {
+            let is_resolved = record.lookup.as_ref().is_some_and(|lookup| lookup.is_resolved() && !lookup.other_names);
+            return self.resolved.extend(is_resolved.then(|| Success {
+                call: record.into(),
+                time: record.time,
+                order: FlowOrder::of(&record.id),
+            }));
         }
         let flow = hash(&*record.id);
         if record.is_failure() {
@@ -330,7 +343,8 @@ impl SubjectFlows {
         let mut reports = self.reconciled_reports();
         judge_tries(&self.table.series, &self.routes, watch, &mut reports);
         let healthy = self.flows.iter().filter(|(id, _)| !self.flows_with_failures.contains(id));
-        let successes = Successes::new(&reports, healthy.filter_map(|(_, flow)| flow.success));
+        let successes =
+            Successes::new(&reports, healthy.filter_map(|(_, flow)| flow.success).chain(self.resolved.iter().copied()));
         group_problems(&self.table.series, &self.routes, &reports, &successes, watch.now, is_in_series)
     }
 }

@@ -33,6 +33,9 @@ pub(super) fn find_coverage(
     let is_failing = answer.troubles.iter().any(|own| own.state == ProblemState::Failing && own.class == "rejected");
     state.cover(source, &question, is_failing, &mut coverage);
     check_nodes(result, source, &mut coverage);
+    for gap in result.unread_lookups.find_gaps(state, source, question.range) {
+        coverage.add_if(!is_failing, gap);
+    }
     if result.unnamed_problems > 0 {
         let records = count(result.unnamed_problems, "record");
         let says = format!("{records} of a problem may be about {}, because a pod was not known", answer.subject);
@@ -89,11 +92,13 @@ pub(super) fn find_open_outcome(answer: &WhyAnswer, guard: &ClassGuard) -> Optio
     guard.find_open_outcome(open.flat_map(|problem| &problem.candidates)).filter(|_| !is_failed)
 }
 
-/// Returns the failures that the probes cannot see, whatever the state of the daemons is.
-pub(super) fn blind_spots() -> Vec<Limitation> {
+/// Returns the failures that the probes cannot see.
+pub(super) fn blind_spots(reads_dns: bool) -> Vec<Limitation> {
+    let dns = if reads_dns { "encrypted DNS, and look-ups of other records than addresses" } else { "DNS look-ups" };
     let limitation = |kind: GapKind, says: &str| Limitation { code: kind.code().into(), says: says.to_owned() };
     vec![
         limitation(GapKind::ApplicationTls, "answers inside the application's own TLS"),
+        limitation(GapKind::DnsLookups, dns),
         limitation(GapKind::GrpcStatus, "gRPC statuses that HPACK compressed to an index"),
     ]
 }

@@ -5,7 +5,7 @@
 
 use super::call::{FlowOrder, ObservedCall};
 use crate::command::text::describe_response;
-use crate::records::RecordEndpoint;
+use crate::records::{RecordEndpoint, describe_lookup};
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -225,6 +225,7 @@ impl Series {
 impl SeriesKey {
     fn new(record: &Record) -> Self {
         let [from, to] = RecordEndpoint::both(record).map(|endpoint| endpoint.short_name());
+        let to = describe_lookup(record).unwrap_or(to);
         let failure = record.failure.as_deref();
         let failed = failure.and_then(|failure| failure.server.as_ref()).filter(|_| record.server.pod.is_none());
         Self {
@@ -255,7 +256,10 @@ impl ProblemKey {
             symptom: record.symptom.as_ref().map(|symptom| symptom.code.clone()),
             connecting: record.outcome == "still-connecting",
             traffic: record.traffic.clone(),
-            to: without_unknown_port(record, describe_destination(&record.server)),
+            // If a DNS server does not answer, all names fail alike.
+            to: describe_lookup(record)
+                .filter(|_| record.outcome != "timed-out")
+                .unwrap_or_else(|| without_unknown_port(record, describe_destination(&record.server))),
             gateway_route: record.gateway.as_ref().map(|own| (own.ended_by.clone(), own.backends.clone())),
         }
     }

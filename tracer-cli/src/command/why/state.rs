@@ -264,6 +264,12 @@ impl FailedCall<'_> {
         let Self { call, reports } = self;
         let (first, last) = (reports.iter().map(|report| report.since).min()?, reports.last()?.time);
         let has_ceased = is_overdue(reports, SignedDuration::ZERO, now);
+        if call.is_lookup {
+            // A look-up has no connection that could stay open. If it has worked between its failures, it may fail again.
+            let since = successes.find_after(*call, last)?;
+            let is_clear_cut = successes.find_after(*call, first) == Some(since);
+            return (is_clear_cut || has_ceased).then_some(Recovery { since, is_clear_cut });
+        }
         let Some(first_success) = successes.find_after(*call, first) else {
             // In a rollout, the new pod works while the old one still fails.
             let successor = successes.find_successor(*call, any_server, first).filter(|_| has_ceased)?;

@@ -17,7 +17,7 @@ const NAMESPACES: [&str; 9] =
 /// that reports lost events and records, but both numbers are 0.
 pub(crate) const END_MARK: &str =
     r#"{"version":"v1","time":"2026-11-24T04:57:00.000000000Z","node":"n1","lost":{"events":0,"records":0}}"#;
-const STATUS: &str = r#"{"version":"v1","program":"mesh-tracer","node":"n1","kernel":"6.18","pid":1,"started":"2026-11-24T04:00:00Z","failures_since":"2026-11-24T04:00:00Z","time":"2026-11-24T05:00:00Z","ready":true,"waiting_for":[],"hooks":[],"events":[],"untracked_sockets":0,"facts":[],"records":{"made":0,"journal_written":0,"journal_lost":0,"readers":0,"readers_dropped":0,"readers_skipped":0},"memory":{"rss_anon_bytes":0,"rss_bytes":0}}"#;
+const STATUS: &str = r#"{"version":"v1","program":"mesh-tracer","node":"n1","kernel":"6.18","pid":1,"started":"2026-11-24T04:00:00Z","failures_since":"2026-11-24T04:00:00Z","time":"2026-11-24T05:00:00Z","ready":true,"waiting_for":[],"hooks":[{"name":"dns/ingress","required":false,"attached":true,"missed":0}],"events":[],"untracked_sockets":0,"facts":[],"records":{"made":0,"journal_written":0,"journal_lost":0,"readers":0,"readers_dropped":0,"readers_skipped":0},"memory":{"rss_anon_bytes":0,"rss_bytes":0}}"#;
 
 /// The command in every fix of the fake daemon.
 pub(crate) const FIX_COMMAND: &str = "kubectl create -f - <<'EOF'\nkind: Service\nEOF";

@@ -68,7 +68,7 @@ pub(crate) fn record(flow: &Flow) -> String {
         "ended_at": flow.ended_at, "symptom": symptom, "scope": "first-request", "handshake": null, "seen_from": "start", "traffic": traffic, "legs_ambiguous": false,
         "revises": revises, "outcome": outcome, "connect_us": 410, "bytes_sent": 78, "bytes_received": 0, "legs": [],
         "evidence": [], "drops": [], "explanation": format!("It is {class}."), "remedy": "Do what helps.",
-        "events_lost": 0
+        "events_lost": 0, "reads_dns": true
     });
     format!(r#"{{"version":"v1","time":"{}",{}"#, time(*second), &rest.to_string()[1..])
 }

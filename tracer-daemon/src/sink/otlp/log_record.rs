@@ -70,6 +70,9 @@ pub(super) fn to_log_record(record: &OutputRecord) -> LogRecord {
         Some(public) if public.is_failure() => {
             log_record(time, SeverityNumber::Warn, "mesh_tracer.failure", record.line(), flow_attributes(&public))
         }
+        Some(public) if public.is_lookup_notice() => {
+            log_record(time, SeverityNumber::Info, "mesh_tracer.lookup", record.line(), flow_attributes(&public))
+        }
         Some(public) => {
             let is_rejected = public.class == "rejected";
             let severity = if is_rejected { SeverityNumber::Warn } else { SeverityNumber::Info };
@@ -111,13 +114,15 @@ fn flow_attributes(record: &Record) -> Vec<KeyValue> {
     let known = |value: Option<&str>| value.map(text);
     let number = |value: u64| Some(Value::IntValue(i64::try_from(value).unwrap_or(i64::MAX)));
     let failure = record.failure.as_deref();
+    let lookup = record.lookup.as_deref();
     let count = number(record.flow_count());
     let attributes = [
         ("source.address", Some(text(client.ip.to_string()))),
         ("source.port", number(client.port.into())),
         ("destination.address", Some(text(server.ip.to_string()))),
         ("destination.port", number(server.port.into())),
-        ("network.transport", known(Some("tcp"))),
+        ("network.transport", known(Some(lookup.map_or("tcp", |lookup| &lookup.transport)))),
+        ("dns.question.name", known(lookup.map(|lookup| &*lookup.name).filter(|name| !name.is_empty()))),
         ("k8s.namespace.name", known(namespace.as_deref())),
         ("k8s.pod.name", known(pod.as_deref())),
         ("mesh_tracer.source.namespace", known(from_namespace.as_deref())),
@@ -134,7 +139,7 @@ fn flow_attributes(record: &Record) -> Vec<KeyValue> {
         ("mesh_tracer.reporter", known(Some(&record.reporter))),
         ("mesh_tracer.traffic", known(Some(&record.traffic))),
         ("mesh_tracer.flow.id", known(Some(&record.id))),
-        ("mesh_tracer.flow.count", count.clone().filter(|_| !record.is_failure())),
+        ("mesh_tracer.flow.count", count.clone().filter(|_| !record.is_failure() && lookup.is_none())),
         ("mesh_tracer.failure.count", count.filter(|_| failure.is_some())),
         ("mesh_tracer.symptom", known(record.symptom.as_ref().map(|symptom| &*symptom.code))),
         ("mesh_tracer.response_flag", known(failure.and_then(|failure| failure.response_flag.as_deref()))),

@@ -5,9 +5,9 @@ use proptest::prelude::*;
 use std::net::IpAddr;
 use tracer_engine::socket::{
     Answer, AnswerError, ClientHello, Close, ConnectError, ConntrackFull, Crossing, Dialogue, Direction, DropCount,
-    DroppedSegment, FinSender, Handshake, HttpResponse, KernelEvent, MAX_PROTOCOLS, Millis, Payload, Protocol, Reset,
-    ResponseBody, Segment, Socket, SocketChange, SocketEvent, SocketOwner, Stall, Transparency, Unfinished,
-    Unreachable, Wait, WaitStage,
+    DroppedSegment, FinSender, Handshake, HttpResponse, KernelEvent, Lookup, LookupEvent, LookupResult, MAX_PROTOCOLS,
+    Millis, Payload, Protocol, Reset, ResponseBody, Segment, Socket, SocketChange, SocketEvent, SocketOwner, Stall,
+    Transparency, Unfinished, Unreachable, Wait, WaitStage,
 };
 use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, Name, NetNs};
 
@@ -29,7 +29,18 @@ pub(crate) fn drops() -> impl Iterator<Item = KernelEvent> {
     let counts = between.into_iter().map(|between| {
         KernelEvent::DropCount(DropCount { at: Ktime(9), reason: "NO_SOCKET".into(), between, count: 3 })
     });
-    dropped.chain(counts).chain([KernelEvent::ConntrackFull(ConntrackFull { at: Ktime(9), size: 262_144 })])
+    let lookups = LookupResult::ALL.into_iter().map(|result| {
+        let (flag, server) = (result.is_denial(), Endpoint::new("fd00::a".parse().expect("an address"), 53));
+        let owner = SocketOwner { netns: NetNs(3), uid: 4, mark: 5, has_proxy_group: flag, ..SocketOwner::default() };
+        let socket =
+            Socket { cookie: Cookie(0), local: Endpoint::new([10, 244, 0, 2].into(), 4000), remote: server, owner };
+        let lookup = Lookup { name: "sevrer".into(), result, other_names: flag, is_tcp: !flag };
+        KernelEvent::Lookup(LookupEvent { at: Ktime(9), since: Ktime(8), socket, lookup, count: 2, has_denial: flag })
+    });
+    dropped
+        .chain(counts)
+        .chain(lookups)
+        .chain([KernelEvent::ConntrackFull(ConntrackFull { at: Ktime(9), size: 262_144 })])
 }
 
 /// Returns socket events with every kind of change, connect error, payload and response body.

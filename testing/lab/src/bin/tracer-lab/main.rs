@@ -64,6 +64,14 @@ enum Command {
         #[arg(long, default_value_t = 200_000)]
         messages: u64,
     },
+    /// Make successful DNS look-ups on loopback, and print the time as JSON
+    Lookups {
+        #[arg(long, default_value_t = 100_000)]
+        lookups: u32,
+        /// Look up a name that misses in each domain of the search path first
+        #[arg(long)]
+        outside: bool,
+    },
     /// Send requests on kept-alive connections between two local addresses, and print the time as JSON
     KeepAlive(KeepAliveArgs),
     /// Make gRPC calls on one connection to an application of the lab, and print the time as JSON
@@ -108,6 +116,9 @@ fn main() -> ExitCode {
             traffic::run_connect_storm(connections, rate, address).and_then(|result| print_json(&result))
         }
         Command::PingPong { messages } => traffic::exchange_messages(messages).and_then(|result| print_json(&result)),
+        Command::Lookups { lookups, outside } => {
+            traffic::lookups::resolve_names(lookups, outside).and_then(|result| print_json(&result))
+        }
         Command::Bulk { bytes } => traffic::send_bytes(bytes).and_then(|result| print_json(&result)),
         Command::ApiServer(args) => args.run(),
         Command::Fleet(args) => args.run(),

@@ -12,7 +12,7 @@ export function showDetail(panel, flow, onClose) {
     html("h2", {}, badge(flow.class), html("span", {}, flow.why)),
     html("div", {}, `${flow.source} → ${flow.target}`),
     html("div", { class: "quiet small" }, `${flow.time.replace("T", " ").slice(0, 23)} UTC on ${flow.node}, ${flow.basis}, security ${flow.security}, ${flow.outcome}`),
-    drawPath(flow),
+    ...(flow.lookup ? [] : [drawPath(flow)]),
     ...showSymptom(flow),
     ...(flow.failure ? [html("p", { class: "failure" }, describeFailure(flow))] : []),
     ...(flow.repeated ? [html("p", {}, describeRepeated(flow.repeated, flow.isFailure ? "requests" : "flows"))] : []),

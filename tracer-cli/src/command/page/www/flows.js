@@ -173,21 +173,28 @@ export function fullRecord(flow) {
     parsed again when the user opens the flow. As objects, twenty thousand full records would keep the browser's garbage
     collector busy. */
 function summarize(record, line) {
-  const { id, time, class: name, reason, cause, causes, symptom, security, traffic, reporter, client, server, gateway } = record;
+  const { id, time, class: name, reason, cause, causes, symptom, security, traffic, reporter, client, server, gateway, lookup } = record;
   // The server's node may see only the port of the server's sidecar.
   const port = reporter === "destination" && server.mesh === "sidecar" && server.port === 15006 ? "?" : server.port;
-  const [source, target, why] = [shortName(client), `${shortName(server)}:${port}`, describeReason(record)];
+  // A notice is no flow: it shows that a DNS look-up works again, or that look-ups were not read.
+  const isNotice = record.scope === "lookup";
+  const called = `${shortName(server)}:${port}`;
+  const target = lookup ? `dns/${lookup.other_names || !lookup.name ? "*" : lookup.name}` : called;
+  const [source, why] = [shortName(client), isNotice ? String(lookup?.result) : describeReason(record)];
   const [isFailure, failedServer] = [record.scope === "failure", record.failure?.server];
   const response = record.failure ? describeResponse(record.failure) : "";
   const [from, to] = [searchNames(client), searchNames(server) + (failedServer ? searchNames({ ip: "", ...failedServer }) : "") + searchGateway(gateway)];
-  const destination = server.pod && server.workload ? `${server.namespace}/${server.workload}:${port}` : target;
+  const workload = server.pod && server.workload ? `${server.namespace}/${server.workload}:${port}` : called;
+  // If a DNS server does not answer, all names fail alike.
+  const destination = lookup && record.outcome !== "timed-out" ? target : workload;
   const caller = client.namespace && client.workload ? `${client.namespace}/${client.workload}` : source;
   const at = Date.parse(time);
   return {
     id, time, class: name, reason, cause, causes, symptom, security, traffic, reporter, source, target, why, from, to, line,
     isFailure, response,
+    isLookup: Boolean(lookup),
     key: isFailure ? `${id}@${time}@${why} ${response}` : id,
-    count: record.repeated?.count ?? 1,
+    count: isNotice ? 0 : record.repeated?.count ?? 1,
     // Both nodes of a connection report this value. It is null if the record may not stand for the other one.
     handshake: isFailure || record.repeated || record.revises ? null : record.handshake ?? null,
     // The fields by which `why.js` matches the reports of two nodes. Only a record of failed requests needs them.
@@ -206,7 +213,7 @@ function summarize(record, line) {
     // The fields by which `state.js` compares a failed call with later ones.
     at, caller,
     since: record.repeated ? Date.parse(record.repeated.since) : at,
-    route: `${caller} ${destination} ${gateway?.host ?? ""}`,
+    route: `${caller} ${lookup ? target : destination} ${gateway?.host ?? ""}`,
     // A success at a gateway says nothing about a request that may differ in its path.
     // If the gateway ends TLS, a flow shows only that the handshake works.
     dependsOnRequest: gateway?.depends_on_request === true
@@ -215,7 +222,7 @@ function summarize(record, line) {
     isConnecting: record.outcome === "still-connecting",
     hasWorked: name !== "rejected" && name !== "undetermined" && !symptom && !record.repeated?.various.length
       && (record.basis === "observed" || record.bytes_received > 0) && !(gateway?.status >= 400)
-      && !record.evidence?.some((line) => line.kind === "no-success"),
+      && !record.evidence?.some((line) => line.kind === "no-success") && lookup?.result !== "unread",
     namespaces: [namespaceOf(client), namespaceOf(server)],
     text: `${from} ${to} ${target} ${client.ip} ${server.ip}:${server.port} ${name} ${why} ${response} ${id}`.toLowerCase(),
   };

@@ -18,6 +18,7 @@ import { BY_CONFIGURATION, BY_REQUEST, OF_DEPARTED_POD } from "./reasons.js";
  * @property {number} since
  * @property {number} count
  * @property {boolean} isFailure
+ * @property {boolean} isLookup
  * @property {boolean} isConnecting
  * @property {boolean} isOnlyRouteOpen
  * @property {boolean} hasWorked
@@ -120,6 +121,11 @@ function findRecovery(flows, own, successors, now) {
   /** @param {number[]} times @param {number} time */
   const after = (times, time) => times.find((other) => other > time);
   const firstSuccess = after(own, first);
+  if (flows[0].isLookup) {
+    // A look-up has no connection that could stay open. If it has worked between its failures, it may fail again.
+    const since = after(own, last);
+    return since !== undefined && (since === firstSuccess || hasCeased) ? { since, isClearCut: since === firstSuccess } : null;
+  }
   if (firstSuccess === undefined) {
     const successor = after(successors, first);
     return hasCeased && successor !== undefined ? { since: Math.max(successor, last), isClearCut: true } : null;

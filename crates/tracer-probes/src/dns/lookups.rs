@@ -1,0 +1,224 @@
+//! Turns the tries of all clients into events: look-ups that failed as a whole, and the first success after them.
+//!
+//! This module has no clock, and reads the probes' maps only through [`NameTable`]. Only the names of failed look-ups
+//! leave it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use tracer_common::dns::{NameKey, NameState};
+use tracer_engine::socket::{Lookup, LookupEvent, LookupResult, Socket};
+use tracer_istio::net::Ktime;
+
+use super::name::{is_in_cluster, is_next_in_cluster};
+use super::search::{NameSearch, NameTry, SearchLink, is_expansion};
+
+/// The number of failing names that one client has events for. Its further names share their events.
+const MAX_FAILED_NAMES: usize = 16;
+/// How long a name that no longer fails keeps its place among them.
+const FAILED_NAME_LIFETIME: Duration = Duration::from_mins(2);
+/// The number of names with only IPv6 addresses that are kept for one client.
+const MAX_IPV6_NAMES: usize = 32;
+/// The longest time between the searches for A and for AAAA of one look-up.
+const OTHER_FAMILY: Duration = Duration::from_secs(1);
+/// The budgets in the kernel keep a client below this number of open searches.
+const MAX_SEARCHES: usize = 2048;
+/// Beyond this number of clients, the one that was idle for the longest time is forgotten.
+const MAX_CLIENTS: usize = 2048;
+const CLIENT_LIFETIME: Duration = Duration::from_hours(1);
+
+/// The probes' knowledge of names.
+pub(super) trait NameTable {
+    fn state(&self, name: NameKey) -> NameState;
+    fn is_harmless(&self, name: NameKey) -> bool;
+    /// Keeps further NXDOMAINs for this name in the kernel.
+    fn mark_harmless(&mut self, name: NameKey);
+}
+
+#[derive(Debug, Default)]
+pub(super) struct LookupTracker {
+    clients: BTreeMap<u64, ClientLookups>,
+}
+
+#[derive(Debug, Default)]
+struct ClientLookups {
+    searches: Vec<NameSearch>,
+    failed: Vec<FailedName>,
+    ipv6_names: VecDeque<(NameKey, String)>,
+    /// Whether a search has used one of the kubelet's domains.
+    knows_domains: bool,
+    /// The last time at which the probes could not report a success. An incomplete search may have ended in it.
+    lost_success: Option<Ktime>,
+    active: Ktime,
+    /// The events since the last call of `conclude`. Equal ones share an entry.
+    events: Vec<LookupEvent>,
+}
+
+/// A name whose next success is reported.
+#[derive(Debug)]
+struct FailedName {
+    event: LookupEvent,
+    tried: Vec<NameKey>,
+    /// Whether the search ended early, so that the name can work in a domain that was never tried.
+    is_cut_short: bool,
+}
+
+impl LookupTracker {
+    pub(super) fn add(&mut self, next: NameTry, table: &mut impl NameTable) {
+        let client = self.client(next.key.client, next.ended);
+        if next.result == LookupResult::Resolved { client.add_success(&next, table) } else { client.add_miss(next) }
+    }
+
+    /// Notes questions and answers that the probes could not report.
+    pub(super) fn add_unread(&mut self, client: u64, socket: Socket, count: u64, has_success: bool, at: Ktime) {
+        let client = self.client(client, at);
+        client.lost_success = has_success.then_some(at).or(client.lost_success);
+        client.add_unread(socket, count, at);
+    }
+
+    /// Returns the events up to `now`. All tries that ended before `now` must have been added.
+    pub(super) fn conclude(&mut self, now: Ktime, table: &impl NameTable) -> Vec<LookupEvent> {
+        let mut events = Vec::new();
+        self.clients.retain(|_, client| {
+            for mut search in std::mem::take(&mut client.searches) {
+                if search.fails_at() <= now {
+                    client.report(&mut search, table);
+                }
+                client.searches.extend((search.ends_at() > now).then_some(search));
+            }
+            events.append(&mut client.events);
+            now.since(client.active) < CLIENT_LIFETIME
+        });
+        events.sort_by_key(|event| event.at);
+        events
+    }
+
+    fn client(&mut self, id: u64, at: Ktime) -> &mut ClientLookups {
+        if self.clients.len() >= MAX_CLIENTS && !self.clients.contains_key(&id) {
+            let idlest = self.clients.iter().min_by_key(|(_, client)| client.active).map(|(id, _)| *id);
+            self.clients.retain(|id, _| Some(*id) != idlest);
+        }
+        let client = self.clients.entry(id).or_default();
+        client.active = client.active.max(at);
+        client
+    }
+}
+
+impl ClientLookups {
+    fn add_miss(&mut self, next: NameTry) {
+        self.knows_domains |= is_in_cluster(&next.name);
+        let knows_domains = self.knows_domains;
+        let links = self.searches.iter_mut().filter_map(|search| Some((search.link(&next, knows_domains)?, search)));
+        // The id of a question is the surest link.
+        let rank = |(link, search): &(SearchLink, &mut NameSearch)| {
+            (*link != SearchLink::Repeat, search.current.last.id != next.id)
+        };
+        if let Some((link, search)) = links.min_by_key(rank) {
+            search.add(next, link);
+        } else if self.searches.len() < MAX_SEARCHES {
+            self.searches.push(NameSearch::new(next));
+        } else {
+            self.add_unread(next.socket, 1, next.ended);
+        }
+    }
+
+    /// Ends all searches that lead to this name, because the probes report only one of several equal successes.
+    fn add_success(&mut self, found: &NameTry, table: &mut impl NameTable) {
+        for mut search in std::mem::take(&mut self.searches) {
+            if search.link(found, self.knows_domains).is_some() {
+                search.harmless_names(&found.name).for_each(|name| table.mark_harmless(name));
+            } else if search.steps().any(|step| step.last.key == found.key && step.last.ended <= found.asked) {
+                // The name has begun to work, so its failure must be known before its recovery.
+                self.report(&mut search, table);
+            } else {
+                self.searches.push(search);
+            }
+        }
+        let is_recovered = |failed: &mut FailedName| {
+            let name = &*failed.event.lookup.name;
+            let is_further = || is_expansion(name, &found.name) || is_next_in_cluster(name, &found.name);
+            found.ended > failed.event.at
+                && (failed.tried.contains(&found.key)
+                    || is_expansion(&found.name, name) && (failed.is_cut_short || !is_in_cluster(&found.name))
+                    || failed.is_cut_short && is_in_cluster(name) && is_further())
+        };
+        for FailedName { event, .. } in self.failed.extract_if(.., is_recovered) {
+            let lookup = Lookup { result: LookupResult::Resolved, ..event.lookup };
+            self.events.push(LookupEvent { at: found.ended, since: found.ended, lookup, count: 1, ..event });
+        }
+        if found.is_ipv6 && self.ipv6_names.iter().all(|(key, _)| *key != found.key) {
+            self.ipv6_names.truncate(MAX_IPV6_NAMES - 1);
+            self.ipv6_names.push_front((found.key, found.name.clone()));
+        }
+    }
+
+    fn add_unread(&mut self, socket: Socket, count: u64, at: Ktime) {
+        let lookup = Lookup { name: "".into(), result: LookupResult::Unread, other_names: false, is_tcp: false };
+        self.add_event(LookupEvent { at, since: at, socket, lookup, count, has_denial: false });
+    }
+
+    /// Reports the failure of a search, unless the probes' maps show that it has not failed.
+    fn report(&mut self, search: &mut NameSearch, table: &impl NameTable) {
+        if search.is_reported || self.is_excused(search, table) {
+            return;
+        }
+        search.is_reported = true;
+        let deciding = &search.deciding_step().last;
+        let (name, at) = (tracer_text::object_name(search.name()), search.current.last.ended);
+        let known = self.failed.iter().position(|failed| failed.event.lookup.name == name);
+        let is_old = |failed: &FailedName| at.since(failed.event.at) > FAILED_NAME_LIFETIME;
+        let replaced =
+            known.or_else(|| self.failed.iter().position(is_old).filter(|_| self.failed.len() >= MAX_FAILED_NAMES));
+        if let Some(position) = replaced {
+            self.failed.remove(position);
+        }
+        let other_names = self.failed.len() >= MAX_FAILED_NAMES;
+        let event = LookupEvent {
+            at,
+            since: search.first().first_asked,
+            socket: deciding.socket,
+            lookup: Lookup { name, result: deciding.result, other_names, is_tcp: deciding.is_tcp },
+            count: 1,
+            has_denial: search.steps().any(|step| step.last.result.is_denial()),
+        };
+        if !other_names {
+            let tried = search.steps().map(|step| step.last.key).collect();
+            self.failed.push(FailedName { event: event.clone(), tried, is_cut_short: !deciding.result.is_denial() });
+        }
+        self.add_event(event);
+    }
+
+    fn is_excused(&self, search: &NameSearch, table: &impl NameTable) -> bool {
+        let (began, deciding) = (search.first().first_asked, &search.deciding_step().last);
+        let works_by_ipv6 = |(key, name): &(NameKey, String)| {
+            is_expansion(name, search.name()) && {
+                let [ipv4, ipv6] = table.state(*key).worked_at;
+                ipv4 == 0 && Ktime(ipv6) + OTHER_FAMILY >= began
+            }
+        };
+        let is_answered = || Ktime(table.state(deciding.key).answered_at) > deciding.asked;
+        let is_harmless = |one: &NameTry| one.result == LookupResult::NoSuchName && table.is_harmless(one.key);
+        deciding.result == LookupResult::NoAnswer && is_answered()
+            || !search.is_complete() && self.lost_success.is_some_and(|lost| lost >= began)
+            || search.steps().all(|step| is_harmless(&step.last))
+            || self.ipv6_names.iter().any(works_by_ipv6)
+    }
+
+    fn add_event(&mut self, event: LookupEvent) {
+        let is_same = |known: &&mut LookupEvent| {
+            let (one, other) = (&known.lookup, &event.lookup);
+            (one.result, one.other_names, known.has_denial) == (other.result, other.other_names, event.has_denial)
+                && (one.other_names || one.name == other.name && known.socket.owner == event.socket.owner)
+        };
+        match self.events.iter_mut().find(is_same) {
+            Some(known) => {
+                (known.since, known.at) = (known.since.min(event.since), known.at.max(event.at));
+                known.count += event.count;
+            }
+            None => self.events.push(event),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

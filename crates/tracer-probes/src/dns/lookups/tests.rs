@@ -1,0 +1,269 @@
+//! The tries of each test are those that glibc, musl or Go make with the kubelet's `resolv.conf`.
+
+use super::*;
+use LookupResult::{NoAddress, NoAnswer, NoSuchName, Resolved, ServerFailure};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use tracer_engine::socket::SocketOwner;
+use tracer_istio::net::{Cookie, Endpoint};
+
+const DOMAINS: [&str; 3] = [".shop.svc.cluster.local", ".svc.cluster.local", ".cluster.local"];
+
+#[derive(Default)]
+struct FakeTable {
+    states: BTreeMap<u64, NameState>,
+    harmless: Vec<u64>,
+}
+
+impl NameTable for FakeTable {
+    fn state(&self, name: NameKey) -> NameState {
+        self.states.get(&name.hash).copied().unwrap_or_default()
+    }
+
+    fn is_harmless(&self, name: NameKey) -> bool {
+        self.harmless.contains(&name.hash)
+    }
+
+    fn mark_harmless(&mut self, name: NameKey) {
+        self.harmless.push(name.hash);
+    }
+}
+
+#[derive(Default)]
+struct Resolver {
+    tracker: LookupTracker,
+    table: FakeTable,
+    client: u64,
+    millis: u64,
+    id: u16,
+    is_ipv6: bool,
+    /// The time of all questions. The probes keep that of the first, if a socket repeats a question.
+    first_asked: Option<Ktime>,
+}
+
+fn hash(text: &str) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    text.hash(&mut hasher);
+    hasher.finish()
+}
+
+fn socket() -> Socket {
+    let endpoint = Endpoint::new([10, 96, 0, 10].into(), 53);
+    Socket { cookie: Cookie(0), local: endpoint, remote: endpoint, owner: SocketOwner::default() }
+}
+
+impl Resolver {
+    fn now(&self) -> Ktime {
+        Ktime(0) + Duration::from_millis(100_000 + self.millis)
+    }
+
+    fn wait(&mut self, millis: u64) -> &mut Self {
+        self.millis += millis;
+        self
+    }
+
+    fn ask(&mut self, name: &str, result: LookupResult) -> &mut Self {
+        self.id += 1;
+        self.repeat(name, result)
+    }
+
+    /// Asks with the id of the previous question.
+    fn repeat(&mut self, name: &str, result: LookupResult) -> &mut Self {
+        let asked = self.first_asked.unwrap_or(self.now());
+        let ended = self.wait(u64::from(result != NoAnswer)).now();
+        let (key, label) = (NameKey { client: self.client, hash: hash(name) }, hash(name.split('.').next().unwrap()));
+        let (name, id, socket, is_ipv6) = (name.to_owned(), self.id, socket(), self.is_ipv6);
+        let next = NameTry { name, key, label, id, result, asked, ended, socket, is_tcp: false, is_ipv6 };
+        self.tracker.add(next, &mut self.table);
+        self
+    }
+
+    /// Asks for a name in each of the kubelet's domains in vain.
+    fn search(&mut self, name: &str) -> &mut Self {
+        for domain in DOMAINS {
+            self.ask(&format!("{name}{domain}"), NoSuchName);
+        }
+        self
+    }
+
+    fn fail(&mut self, name: &str) -> &mut Self {
+        self.search(name).ask(name, NoSuchName)
+    }
+
+    fn events(&mut self) -> Vec<String> {
+        let describe = |LookupEvent { lookup, count, .. }| {
+            format!("{count} {} {}", lookup.result.code(), if lookup.other_names { "*" } else { &lookup.name })
+        };
+        self.tracker.conclude(self.now(), &self.table).into_iter().map(describe).collect()
+    }
+
+    fn end(&mut self) -> Vec<String> {
+        self.wait(20_000).events()
+    }
+}
+
+const NONE: [&str; 0] = [];
+
+#[test]
+fn a_failed_search_counts_once_under_the_name_that_was_asked() {
+    for name in ["sevrer", "db.blog", "db.blog.svc", "db.shop.svc.cluster.local", "api.example.com"] {
+        let mut resolver = Resolver::default();
+        for _ in 0..3 {
+            resolver.fail(name);
+        }
+        assert_eq!(resolver.events(), [format!("3 nxdomain {name}")]);
+    }
+}
+
+#[test]
+fn counts_searches_that_run_at_the_same_time() {
+    let mut resolver = Resolver::default();
+    for domain in DOMAINS.into_iter().chain([""]) {
+        for name in ["db", "db.blog", "db"] {
+            resolver.ask(&format!("{name}{domain}"), NoSuchName);
+        }
+    }
+    let mut events = resolver.end();
+    events.sort();
+    assert_eq!(events, ["1 nxdomain db.blog", "2 nxdomain db"]);
+}
+
+#[test]
+fn a_search_that_succeeds_is_no_failure_and_its_misses_become_harmless() {
+    let mut resolver = Resolver::default();
+    resolver.search("example.com").ask("example.com.ec2.internal", NoSuchName).ask("example.com", Resolved);
+    resolver.ask("db.blog.shop.svc.cluster.local", NoSuchName).ask("db.blog.svc.cluster.local", Resolved);
+    resolver.search("vault").ask("vault.corp.example", Resolved);
+    assert_eq!(resolver.end(), NONE);
+    assert_eq!(resolver.table.harmless.len(), 4 + 1 + 3);
+}
+
+#[test]
+fn a_name_that_is_tried_before_the_search_path_never_becomes_harmless() {
+    let mut resolver = Resolver::default();
+    resolver.ask("db.blog", NoSuchName).ask("db.blog.shop.svc.cluster.local", NoSuchName);
+    assert_eq!(resolver.ask("db.blog.svc.cluster.local", Resolved).end(), NONE);
+    assert_eq!(resolver.table.harmless, [hash("db.blog.shop.svc.cluster.local")]);
+    assert_eq!(resolver.ask("api.example", NoSuchName).search("api.example").end(), ["1 nxdomain api.example"]);
+}
+
+#[test]
+fn follows_a_search_path_without_the_kubelets_domains() {
+    let mut resolver = Resolver::default();
+    assert_eq!(resolver.ask("db.a.example", NoSuchName).ask("db.b.example", Resolved).end(), NONE);
+    assert!(resolver.table.harmless.is_empty());
+    resolver.ask("bd.a.example", NoSuchName).ask("bd.b.example", NoSuchName).ask("bd", NoSuchName);
+    assert_eq!(resolver.end(), ["1 nxdomain bd"]);
+}
+
+#[test]
+fn the_success_of_a_similar_name_hides_no_failure() {
+    let mut resolver = Resolver::default();
+    resolver.ask("db.a.svc.cluster.local", NoSuchName).ask("db.b.svc.cluster.local", Resolved);
+    assert_eq!(resolver.end(), ["1 nxdomain db.a.svc.cluster.local"]);
+    resolver.ask("api.a.example", NoSuchName).ask("api.b.example", Resolved);
+    assert_eq!(resolver.end(), ["1 nxdomain api.a.example"]);
+    assert_eq!(resolver.fail("web").ask("web.blog.svc.cluster.local", Resolved).end(), ["1 nxdomain web"]);
+    assert!(resolver.table.harmless.is_empty());
+}
+
+#[test]
+fn reports_the_first_success_after_a_failure() {
+    let mut resolver = Resolver::default();
+    resolver.fail("db").wait(200).ask("db.shop.svc.cluster.local", Resolved);
+    assert_eq!(resolver.events(), ["1 nxdomain db", "1 resolved db"]);
+    assert_eq!(resolver.ask("db.shop.svc.cluster.local", Resolved).end(), NONE);
+    assert_eq!(resolver.ask("api.example.com.shop.svc.cluster.local", NoAnswer).end().len(), 1);
+    let events = resolver.ask("api.example.com", Resolved).events();
+    assert_eq!(events, ["1 resolved api.example.com.shop.svc.cluster.local"]);
+}
+
+#[test]
+fn the_repetitions_of_a_resolver_count_once() {
+    let name = "api.example.com";
+    let mut glibc = Resolver::default();
+    let mut go = Resolver::default();
+    for _ in 0..2 {
+        glibc.search(name).ask(name, ServerFailure).wait(300).repeat(name, ServerFailure).wait(200);
+        go.search(name).ask(name, ServerFailure).ask(name, ServerFailure).wait(200);
+    }
+    assert_eq!([glibc.end(), go.end()], [["2 servfail api.example.com"]; 2]);
+}
+
+#[test]
+fn counts_the_late_repetitions_of_musl_and_glibc_once() {
+    let name = "db.shop.svc.cluster.local";
+    let mut musl = Resolver::default();
+    musl.first_asked = Some(musl.now());
+    assert_eq!(musl.ask(name, ServerFailure).wait(2500).events(), NONE);
+    assert_eq!(musl.repeat(name, ServerFailure).end(), [format!("1 servfail {name}")]);
+    let mut glibc = Resolver::default();
+    assert_eq!(glibc.ask(name, NoAnswer).wait(10_000).events(), [format!("1 no-answer {name}")]);
+    assert_eq!(glibc.ask("db", NoAnswer).end(), NONE);
+}
+
+#[test]
+fn an_error_is_no_failure_if_another_server_or_domain_has_the_name() {
+    let mut resolver = Resolver::default();
+    resolver.ask("a.example", ServerFailure).repeat("a.example", Resolved);
+    resolver.search("b.example").ask("b.example.corp", ServerFailure).ask("b.example", Resolved);
+    assert_eq!(resolver.end(), NONE);
+}
+
+#[test]
+fn waits_for_a_slow_answer_and_for_a_second_try() {
+    let mut resolver = Resolver::default();
+    assert_eq!(resolver.search("a.example").ask("a.example", NoAnswer).wait(4000).events(), NONE);
+    assert_eq!(resolver.wait(1000).ask("a.example", Resolved).end(), NONE);
+    // A harmless miss has no record, so only the probes' map shows the answer.
+    let name = "b.example.shop.svc.cluster.local";
+    let answered_at = resolver.ask(name, NoAnswer).wait(5000).now().0;
+    resolver.table.states.insert(hash(name), NameState { answered_at, ..NameState::default() });
+    assert_eq!(resolver.end(), NONE);
+}
+
+#[test]
+fn reports_silence_once_while_the_resolver_goes_on() {
+    let mut go = Resolver::default();
+    let mut events = Vec::new();
+    for domain in DOMAINS.into_iter().chain([""]).flat_map(|domain| [domain; 2]) {
+        events.push(go.ask(&format!("db{domain}"), NoAnswer).wait(2000).events());
+        go.wait(3000);
+    }
+    events.push(go.end());
+    assert_eq!(events[2], ["1 no-answer db"], "12 s after the first question");
+    assert_eq!(events.concat().len(), 1);
+}
+
+#[test]
+fn a_name_with_only_an_ipv6_address_is_no_failure() {
+    let name = "db.shop.svc.cluster.local";
+    let mut resolver = Resolver::default();
+    let worked_at = [0, resolver.ask(name, NoAddress).now().0];
+    resolver.table.states.insert(hash(name), NameState { worked_at, ..NameState::default() });
+    resolver.is_ipv6 = true;
+    resolver.ask(name, Resolved).is_ipv6 = false;
+    // c-ares searches for each family on its own.
+    resolver.ask("db.svc.cluster.local", NoSuchName).ask("db.cluster.local", NoSuchName).ask("db", NoSuchName);
+    assert_eq!(resolver.end(), NONE);
+    assert_eq!(resolver.fail("db").end(), ["1 nxdomain db"]);
+}
+
+#[test]
+fn a_flood_of_names_is_counted_in_few_events_and_hides_no_other_client() {
+    let mut resolver = Resolver::default();
+    for number in 0..1000 {
+        resolver.fail(&format!("random{number}"));
+    }
+    resolver.client = 2;
+    let events = resolver.fail("sevrer").end();
+    assert_eq!(events.len(), MAX_FAILED_NAMES + 2);
+    assert_eq!(events[MAX_FAILED_NAMES..], ["984 nxdomain *", "1 nxdomain sevrer"]);
+}
+
+#[test]
+fn a_search_whose_success_may_be_lost_is_no_failure() {
+    let mut resolver = Resolver::default();
+    let now = resolver.search("example.com").fail("sevrer").wait(1).now();
+    resolver.tracker.add_unread(0, socket(), 5, true, now);
+    assert_eq!(resolver.end(), ["1 nxdomain sevrer", "5 unread "]);
+}
