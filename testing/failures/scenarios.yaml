@@ -40,7 +40,26 @@
   server: {pod: {shareProcessNamespace: true, terminationGracePeriodSeconds: 5}}
   steps: [call -timeout=8s 5x/ 1x/freeze 1s 4x/]
   reproduced: " 0 DC "
-  expect: to-be-named
+  expect: no-answer/request-unread
+
+# The same for a gRPC channel, and for a protocol without HTTP.
+- name: frozen-grpc-server
+  server: {pod: {shareProcessNamespace: true, terminationGracePeriodSeconds: 5}}
+  steps: [start call -grpc -timeout=3s 2x/stream?count=1 5s 4x/stream?count=1, call 1x/freeze]
+  reproduced: " 0 DC "
+  expect: no-answer/request-unread
+
+- name: frozen-tcp-server
+  server: {pod: {shareProcessNamespace: true, terminationGracePeriodSeconds: 5}}
+  steps: [call 1x/freeze, sleep 1, talk -timeout=3s 3xquery]
+  reproduced: failed=3
+  expect: no-answer/request-unread
+
+# The application reads the requests, and needs longer than the client's timeout.
+- name: slow-handler
+  steps: ["call -timeout=2s 3x/ 4x/?sleep=20s"]
+  reproduced: " 0 DC "
+  expect: no-answer/request-read
 
 # The client's sidecar has lost istiod, and the server is replaced. The sidecar keeps calling the old pod's address.
 - name: stale-endpoints
@@ -292,13 +311,23 @@
 - name: download-cut
   steps: ["call 2x/download 5x/download?parts=4"]
   reproduced: 200, then unexpected EOF
-  expect: to-be-named
+  expect: answer-cut/app-ended-answer
 
 # The same with a chunked body.
 - name: download-cut-chunked
   steps: ["call 2x/download?chunked 5x/download?chunked&parts=4"]
   reproduced: 200, then unexpected EOF
-  expect: to-be-named
+  expect: answer-cut/app-ended-answer
+
+# A download takes longer than the VirtualService's timeout.
+- name: download-timeout
+  objects:
+  - kind: VirtualService
+    spec: {http: [{timeout: 0.5s, match: [{port: 7481}], route: [{destination: {host: server, port: {number: 7481}}}]}]}
+  steps: [call 2x/ 3x/download]
+  reproduced: 200, then unexpected EOF
+  expect: route-timeout
+  written_by: source-proxy
 
 # The application sends a 103 and an error in one segment.
 - name: error-after-hints

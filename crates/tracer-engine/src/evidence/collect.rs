@@ -4,7 +4,7 @@
 use super::{Evidence, EvidenceList, HopSecurity, LocalFailure, LocalPayload, NO_SOCKET, NearestProxy, Responder};
 use crate::flow::{FirstBytes, FlowView, Leg, LegSocket, Side, SocketRole, TunnelledEnd};
 use crate::record::LegKind;
-use crate::socket::{ConnectError, FinSender, HttpResponse, Payload, Reset, ResponseBody};
+use crate::socket::{ConnectError, FinSender, HttpResponse, Millis, Payload, Reset, ResponseBody};
 use std::net::IpAddr;
 use std::time::Duration;
 use tracer_istio::net::ZTUNNEL_MARK;
@@ -176,11 +176,21 @@ fn add_arrival<'a>(flow: &FlowView<'a>, is_complete: bool, evidence: &mut Eviden
         match answer {
             None if !hop.has_server_payload() => evidence.push(Evidence::HopReset { answered_tls: false }),
             Some(Payload::TlsAnswer { .. }) if !flow.root.has_server_payload() && flow.is_captured() => {
-                evidence.push(Evidence::HopReset { answered_tls: true });
+                evidence.extend((!was_given_up(hop)).then_some(Evidence::HopReset { answered_tls: true }));
             }
             _ => {}
         }
     }
+}
+
+/// Returns whether the client waited, and then closed first. A reset after that says nothing about the request. A client
+/// that only closes its sending half does so at once.
+fn was_given_up(leg: &Leg) -> bool {
+    const MIN_WAIT: Millis = Millis(80);
+    leg.client.as_ref().or(leg.server.as_ref()).is_some_and(|socket| {
+        let dialogue = socket.closed.and_then(|closed| closed.close.dialogue);
+        was_closed_by_client(leg, socket) && dialogue.is_some_and(|dialogue| dialogue.quiet >= MIN_WAIT)
+    })
 }
 
 /// Returns the evidence of a failed connect from the destination's proxy to the application. A RST gives

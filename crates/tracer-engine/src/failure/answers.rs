@@ -2,8 +2,9 @@
 
 use super::case::{Case, Related, has_sidecar};
 use super::clues::ClueKind;
+use super::cut_answer::DELAYED_CLOSE;
 use super::finding::{Finding, Time};
-use super::sign::Vantage;
+use super::sign::{Sign, Vantage};
 use super::{connects, cuts, gateway, lifecycle, local_reply, network};
 use crate::flow::SocketRole;
 use crate::record::LegKind;
@@ -159,7 +160,9 @@ pub(super) fn explain_reset(case: &Case<'_>) -> Finding {
 
 pub(super) fn matching_timeout<'c>(case: &'c Case<'_>) -> Option<&'c Setting<Duration>> {
     let waited = case.seen.waited?;
-    let timeouts = case.limits.route_timeouts.iter().filter(|timeout| cuts::has_expired(timeout.value, waited));
+    let delayed = waited.checked_sub(DELAYED_CLOSE).filter(|_| matches!(case.seen.sign, Sign::CutAnswer { .. }));
+    let has_expired = |timeout| [Some(waited), delayed].into_iter().flatten().any(|at| cuts::has_expired(timeout, at));
+    let timeouts = case.limits.route_timeouts.iter().filter(|timeout| has_expired(timeout.value));
     timeouts.max_by_key(|timeout| timeout.value)
 }
 

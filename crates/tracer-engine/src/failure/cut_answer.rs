@@ -12,16 +12,17 @@ use tracer_istio::verdict::{Cause, Reason};
 use tracer_istio::walk::outcome::Component;
 
 /// Envoy waits this long for its HTTP/1 client to close first (`delayed_close_timeout`).
-const DELAYED_CLOSE: Duration = Duration::from_secs(1);
+pub(super) const DELAYED_CLOSE: Duration = Duration::from_secs(1);
 
 pub(super) fn explain(case: &Case<'_>) -> Finding {
-    if answers::matching_timeout(case).is_some() {
-        return answers::explain_reset(case);
-    }
     let is_stream = matches!(case.seen.sign, Sign::Answer(_));
     let delay = if is_stream { SLACK } else { DELAYED_CLOSE + SLACK };
     let time = case.seen.at.before(delay).max(case.asked)..=case.until + SLACK;
     let by_app = case.known.apps.find(case, |sign| sign.conduct == AppConduct::CutAnswer && time.contains(&sign.at));
+    // An application that knows the call's deadline resets a stream at the same moment as the proxy.
+    if answers::matching_timeout(case).is_some() && (is_stream || by_app.is_none()) {
+        return answers::explain_reset(case);
+    }
     let by_proxy = || cuts::drained(case).or_else(|| cuts::idle_timeout(case)).filter(|_| by_app.is_none());
     if let Some(finding) = network::by_network(case).or_else(|| lifecycle::explain(case, None)).or_else(by_proxy) {
         let response_flag = if is_stream { answers::explain_reset(case).response_flag } else { None };

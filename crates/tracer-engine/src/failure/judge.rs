@@ -6,6 +6,7 @@ use super::sign::{Sign, Vantage};
 use super::{added_tls, answers, connects, cut_answer, cuts, gateway, network, no_answer, old_route};
 use crate::flow::Side;
 use crate::socket::AnswerError;
+use tracer_istio::verdict::Reason;
 
 /// Returns what explains the failure, or `None` if it was none.
 pub(super) fn judge(case: &Case<'_>) -> Option<Finding> {
@@ -25,6 +26,9 @@ pub(super) fn judge(case: &Case<'_>) -> Option<Finding> {
         Sign::ConnectFailed(_) => connects::refused_by_app(case, None),
     };
     let mut finding = old_route::blame_old_route(case, finding);
+    if finding.reason == Some(Reason::RouteTimeout) {
+        finding = finding.say(no_answer::describe_unread(case));
+    }
     if finding.reason.is_none() && !case.seen.rejections.is_empty() {
         // The flow's candidates already list what can have ended it. A second list would contradict them.
         finding.candidates.clone_from(&case.seen.rejections);

@@ -110,6 +110,13 @@ fn find_reading<'a>(case: &Case<'a>, conduct: AppConduct) -> Option<(AppSign, Op
     })
 }
 
+/// Returns a sentence if the application had not read a request that a proxy has ended.
+pub(super) fn describe_unread(case: &Case<'_>) -> Option<String> {
+    let (sign, pod) = find_reading(case, AppConduct::LeftUnread)?;
+    let name = pod.map_or_else(|| sign.server.to_string(), |pod| pod.key.to_string());
+    Some(format!("The application in {name} had not even read the request, so its process may be stopped."))
+}
+
 /// Returns `None` if the requests have not failed, or if another record has them.
 pub(super) fn explain(case: &Case<'_>, kind: Unanswered) -> Option<Finding> {
     // The connection that lost its packets has a record of its own. A client that is being stopped has not given up.
@@ -117,7 +124,7 @@ pub(super) fn explain(case: &Case<'_>, kind: Unanswered) -> Option<Finding> {
         return None;
     }
     let waited = Time(case.seen.waited.unwrap_or_default());
-    let who = if case.seen.role == SocketRole::Local { "The server's proxy, for its caller," } else { "The client" };
+    let who = if case.seen.role == SocketRole::Local { "The caller" } else { "The client" };
     let wait = match kind {
         Unanswered::Hanging => format!("{who} had waited {waited}, and was still waiting."),
         Unanswered::GivenUp | Unanswered::Left => format!("{who} gave up after {waited}."),

@@ -195,7 +195,7 @@ impl History {
         if is_poll || waited < SLOW {
             return timer_moments >= 3 && 2 * timer_moments > all_moments;
         }
-        timer_moments >= 2
+        timer_moments >= 2 && waited >= 2 * SLOW
             || by_timer().map(|one| one.requests).sum::<u64>() >= 3
             || count_moments(recent().filter(|one| one.waited >= SLOW)) >= 3
     }

@@ -143,6 +143,8 @@ const FAREWELL_BYTES: u16 = 5;
 const TLS_FAREWELL_BYTES: u16 = 46;
 /// The largest TLS alert, with the ChangeCipherSpec before it.
 const ALERT_BYTES: u64 = 40;
+/// An error code of HTTP/2.
+const CANCEL: u32 = 8;
 
 impl Ending {
     /// Returns `None` if the probes saw no payload, or if neither side sent a FIN or a reset.
@@ -321,7 +323,10 @@ impl Sighting {
             AnswerError::Response { head, .. } => u64::from(disguises.may_be_failure(head, view.is_primary)),
             // UNKNOWN, INTERNAL, UNAVAILABLE and DATA_LOSS. The other statuses blame the call, like a 4xx.
             AnswerError::Trailers { grpc_status } => u64::from(matches!(grpc_status, 2 | 13..=15)),
-            AnswerError::StreamReset(_) | AnswerError::StreamCut(_) => 1,
+            // gRPC's servers cancel a call when its deadline has passed. The caller's node knows whose deadline it was.
+            AnswerError::StreamReset(code) | AnswerError::StreamCut(code) => {
+                u64::from(code != CANCEL || view.is_primary)
+            }
             AnswerError::GoAway(_) => u64::from(answer.open_requests),
         };
         let waited = answer.waited.map(Duration::from);

@@ -7,6 +7,7 @@
 use super::series::{NO_ANSWER, ProblemKey, Report, ReportKind, Series};
 use jiff::SignedDuration;
 use std::collections::{BTreeSet, HashMap};
+use tracer_istio::verdict::Cause;
 
 /// The longest time between two reports of one request. A verdict may take 12 seconds, and the clocks of nodes differ.
 pub(super) const MAX_DISTANCE: SignedDuration = SignedDuration::from_secs(15);
@@ -145,7 +146,7 @@ fn compare(series: &[Series], source: usize, destination: usize) -> Option<Count
 }
 
 /// Joins two rejections with different verdicts, if the server's node names the client. The client's node decides, unless
-/// it saw only that no answer came.
+/// it saw only that no answer came, or the application has not even read the request.
 fn join_by_time(series: &[Series], source: usize, destination: usize) -> Option<Counterpart> {
     let [client_side, server_side] = [source, destination].map(|index| &series[index]);
     let (ours, theirs) = (&client_side.key.problem, &server_side.key.problem);
@@ -153,7 +154,8 @@ fn join_by_time(series: &[Series], source: usize, destination: usize) -> Option<
         && theirs.class == "rejected"
         && client_side.was_forwarded()
         && !server_side.client_ip.is_unspecified();
-    let knows_less = ours.reason.as_deref() == Some(NO_ANSWER) && theirs.reason.is_some();
+    let is_frozen = theirs.cause.as_deref() == Some(Cause::RequestUnread.code());
+    let knows_less = is_frozen || ours.reason.as_deref() == Some(NO_ANSWER) && theirs.reason.is_some();
     let explained_by = if knows_less { destination } else { source };
     can_be_same.then_some(Counterpart { destination, explained_by, explains_all: false, is_by_time: true })
 }

@@ -1,9 +1,12 @@
 //! Requests that get no answer, and the waits that are no failure.
 
-use super::{CLIENT, SECOND, SERVER, Scene, UNANSWERED, count, details};
-use crate::wire::Connection;
+use super::{CLIENT, SECOND, SERVER, Scene, UNANSWERED, VIP, count, details};
+use crate::lab::flows;
+use crate::wire::{Connection, Sender, payloads};
 use std::time::Duration;
-use tracer_engine::socket::{Dialogue, Direction, Millis, Protocol, Socket, SocketChange, Wait, WaitStage};
+use tracer_engine::socket::{
+    Close, Dialogue, Direction, FinSender, Millis, Protocol, Reset, Socket, SocketChange, Wait, WaitStage,
+};
 use tracer_istio::gap::GapKind;
 use tracer_istio::verdict::{Cause, Class, Reason};
 
@@ -53,13 +56,15 @@ impl Waits {
 
 #[test]
 fn giving_up_is_a_failure_if_it_repeats_or_lasts() {
-    let cases: [(Protocol, &[u32], u64); 11] = [
+    let cases: [(Protocol, &[u32], u64); 13] = [
         (Protocol::Http1, &[300], 0),
         (Protocol::Http1, &[5000], 0),
         (Protocol::Http1, &[300, 300], 0),
         (Protocol::Http1, &[100, 400, 250, 700], 0),
         (Protocol::Http1, &[50, 50, 50, 50], 0),
         (Protocol::Http1, &[300, 300, 300, 120], 4),
+        (Protocol::Http1, &[1000, 1000], 0),
+        (Protocol::Http1, &[1000, 1000, 1000], 3),
         (Protocol::Http1, &[2000, 2000], 2),
         (Protocol::Http1, &[1500, 4000, 2500], 3),
         (Protocol::Http1, &[10_000], 1),
@@ -150,4 +155,32 @@ fn statuses_that_cannot_be_read_are_a_gap() {
     let record = waits.scene.only_failure(&BOTH);
     let gap = record.failure.as_ref().and_then(|failure| failure.gap);
     assert_eq!((gap, count(&record), record.symptom), (Some(GapKind::GrpcStatus), 0, None));
+}
+
+/// The server's sidecar resets the connection that the client's sidecar has closed.
+#[test]
+fn a_reset_after_the_client_has_given_up_rejects_nothing() {
+    for (waited, class) in [(1, Class::Rejected), (1500, Class::MeshRouted)] {
+        let mut scene = Scene::new();
+        let mut app = scene.lab.connect_captured(CLIENT, VIP);
+        scene.lab.wire.send(&mut app, Sender::Client, &payloads::http("web"));
+        let mut upstream = scene.lab.connect_upstream(CLIENT, "10.244.1.20:8080", SERVER);
+        scene.lab.wire.send(&mut upstream, Sender::Client, &payloads::mesh_tls("web.shop.svc.cluster.local", 80));
+        scene.lab.wire.send(&mut upstream, Sender::Server, &payloads::SERVER_HELLO);
+        scene.lab.wire.advance(Duration::from_millis(waited.into()));
+        let dialogue = Some(Dialogue { protocol: Protocol::Tls, quiet: Millis(waited), ..UNANSWERED });
+        let (reset, first_fin) = (Some(Reset::Received), Some(FinSender::This));
+        let close = Close {
+            opened: None,
+            sent: 3906,
+            received: 3265,
+            reset,
+            first_fin,
+            unread: false,
+            timed_out: false,
+            dialogue,
+        };
+        scene.emit(upstream.client, SocketChange::Closed(close));
+        assert_eq!(flows(&scene.records(&[CLIENT]))[0].verdict.class, class);
+    }
 }
