@@ -47,13 +47,15 @@ fn counts_the_errors_and_resets_of_the_python_library_with_both_envoys() {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
     let wheels = tests.join("../../.setup/grpc");
-    // The lab's own application must leave the port to Python.
+    // The lab's own application leaves the port to Python, and the routes get a timeout that the facts do not have.
     let (strict, folder) =
         (tests.join("../lab/meshes/strict"), Path::new(env!("CARGO_TARGET_TMPDIR")).join("python-mesh"));
     fs::create_dir_all(&folder).expect("a folder");
     for name in ["apps.yaml", "calls.jsonl", "cluster.yaml", "envoy.json"] {
         let text = fs::read_to_string(strict.join(name)).expect("a file of the mesh");
-        fs::write(folder.join(name), text.replace("    9500: http\n", "")).expect("a copy");
+        let text = text.replace("    9500: http\n", "").replace(r#""timeout":"0s""#, r#""timeout":"3s""#);
+        let text = text.replace(r#""max_grpc_timeout":"0s""#, r#""auto_host_rewrite":false"#);
+        fs::write(folder.join(name), text).expect("a copy");
     }
     for (envoy, code) in [(Some(wheels.join("envoy/_bin/envoy")), 0), (None, 2)] {
         let options = MeshOptions { envoy, folder: Some(folder.clone()), ..MeshOptions::default() };

@@ -15,7 +15,7 @@ def answer(request, context):
     if request == b"fail":
         context.abort(grpc.StatusCode.UNAVAILABLE, "cannot read the next order")
     if request == b"linger":
-        time.sleep(3)
+        time.sleep(30)
 
 
 def serve():
@@ -33,10 +33,8 @@ def call(address, authority, requests):
     channel = grpc.insecure_channel(address, [("grpc.default_authority", authority), ("grpc.enable_http_proxy", 0)])
     get = channel.unary_stream("/shop.Orders/Get")
     for request in requests:
-        # The client's sidecar takes this header as the route's timeout, and resets the stream when it has passed.
-        timeout = [("x-envoy-upstream-rq-timeout-ms", "1000")] if request == "linger" else []
         try:
-            list(get(request.encode(), metadata=timeout))
+            list(get(request.encode()))
         except grpc.RpcError as error:
             print(error.code().name, error.details())
 
