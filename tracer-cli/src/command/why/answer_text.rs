@@ -4,6 +4,7 @@
 use super::ConcludedAnswer;
 use super::headline::summarize;
 use super::repair::{JointRepair, needs_commands};
+use super::state::may_be_other_requests;
 use super::subject::ALL_PODS;
 use super::table::{describe_verdict, is_merely_silent, write_table};
 use crate::command::text::{
@@ -218,6 +219,10 @@ impl<'w> AnswerWriter<'w> {
             if problem.only_connections_checked { "new connections get through" } else { "the same calls work" };
         Some(match (problem.state, problem.works_since.map(|time| self.format_time(time))) {
             (ProblemState::Fixed, Some(time)) => format!("A change has fixed this: {proof} since {time}."),
+            (_, Some(time)) if may_be_other_requests(problem) => format!(
+                "This has stopped, and requests succeed since {time}. No record shows whether they have the same path \
+                 and headers."
+            ),
             (_, Some(time)) => format!("This has stopped: {proof} since {time}."),
             _ if problem.only_open_connections && problem.cause.as_deref() != Some(Cause::ConnectionTooOld.code()) => {
                 "New connections work, but a change does not reach the connections \

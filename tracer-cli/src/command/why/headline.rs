@@ -1,5 +1,6 @@
 //! The first line of an answer.
 
+use super::state::may_be_other_requests;
 use crate::command::text::count;
 use jiff::Timestamp;
 use tracer_api::{AllClear, Conclusion, Problem, WhyAnswer};
@@ -30,6 +31,9 @@ pub(super) fn summarize(answer: &WhyAnswer, conclusion: Conclusion, format: &dyn
         }
         Some(last) if troubles.iter().any(|problem| problem.only_connections_checked) => {
             format!("{summary}, the last at {}; new connections get through again", format(last))
+        }
+        Some(last) if troubles.iter().any(may_be_other_requests) => {
+            format!("{summary}, the last at {}; later requests succeeded, but may have been other ones", format(last))
         }
         Some(last) => format!("{summary}, the last at {}; these calls work again", format(last)),
         None => summary,

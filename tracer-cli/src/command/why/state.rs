@@ -182,6 +182,12 @@ pub(super) fn is_lasting_failure(problem: &Problem) -> bool {
     problem.state == ProblemState::Failing && !is_brief_probe
 }
 
+/// Returns whether the requests that succeeded after a problem can differ from the failed ones, for example in their path.
+pub(super) fn may_be_other_requests(problem: &Problem) -> bool {
+    let depends_on_request = origin_of(problem) == Origin::Request || problem.symptom.is_some();
+    depends_on_request && problem.state == ProblemState::Stopped && !problem.only_connections_checked
+}
+
 /// Returns whether the problem's flows may just as well have worked.
 pub(super) fn is_uncertain(problem: &Problem) -> bool {
     problem.class == "undetermined" && !problem.connecting

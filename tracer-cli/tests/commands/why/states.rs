@@ -82,6 +82,13 @@ fn says_fixed_only_after_the_same_call_has_worked() {
 }
 
 #[test]
+fn another_request_does_not_show_that_a_denied_one_works() {
+    let denied = Flow { reason: Some("authorization-denied"), ..REJECTED };
+    let text = ask(&[flows(&denied, &[1]), flows(&ROUTED, &[5])], &[]);
+    assert!(text.contains("later requests succeeded") && !text.contains("calls work"), "{text}");
+}
+
+#[test]
 fn waits_for_a_client_in_back_off() {
     let failed = flows(&STARTING, &[0, 10, 30, 70, 150, 310]);
     assert_eq!(states(&ask(&[failed.clone(), end(600)], &[])), ["failing"]);

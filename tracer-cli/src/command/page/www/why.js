@@ -4,6 +4,7 @@ import { badge, html } from "./classes.js";
 import { describeCaveat, showFix } from "./detail.js";
 import { countOf, fullRecord } from "./flows.js";
 import { describeProblems } from "./problems.js";
+import { BY_REQUEST } from "./reasons.js";
 import { indexSuccesses, judgeState } from "./state.js";
 
 /** The number of client-server pairs that are shown for each cause. */
@@ -102,9 +103,12 @@ function showRow({ flow, state, isHidden, last, count, callers, to }, number, on
     html("td", {}, flow.class === "undetermined" ? `undetermined: ${flow.why}` : flow.why));
 }
 
-function describeState({ name, worksSince }) {
+function describeState({ name, worksSince }, flow) {
   if (name === "stopped?") return "No call has failed since, but none was seen to work. The client may have given up, or be waiting.";
   if (worksSince === null) return null;
+  if (name === "stopped" && (flow.symptom || BY_REQUEST.has(flow.reason))) {
+    return `This has stopped, and calls succeed since ${formatTime(worksSince)}. No record shows whether they have the same path and headers.`;
+  }
   return `${name === "fixed" ? "A change has fixed this" : "This has stopped"}: the same calls work since ${formatTime(worksSince)}.`;
 }
 
@@ -126,7 +130,7 @@ function showCause({ flow, to, state, count, counted, hasRequests, isHidden, res
   const { symptom, ...record } = fullRecord(flow);
   const { explanation, remedy } = flow.isFailure ? record : symptom ?? record;
   const got = responses.size > 0 ? ` (${[...responses].join(", ")})` : "";
-  const [stateText, isFixed] = [describeState(state), state.name === "fixed"];
+  const [stateText, isFixed] = [describeState(state, flow), state.name === "fixed"];
   const countedPairs = new Set(counted.map(({ pair }) => pair));
   const fix = html("div", {});
   const button = html("button", {
