@@ -1,5 +1,6 @@
 //! Runs one scenario in a namespace of its own, and collects its logs and the answers of `why`.
 
+use std::cell::OnceCell;
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -31,6 +32,8 @@ pub(crate) struct Trial<'a> {
     folder: PathBuf,
     healthy_seconds: u32,
     since: Timestamp,
+    /// The end of the scenario. A busy machine may ask `why` much later.
+    until: OnceCell<Timestamp>,
 }
 
 impl<'a> Trial<'a> {
@@ -38,7 +41,7 @@ impl<'a> Trial<'a> {
         let folder = cluster.out.join(&scenario.name);
         create_empty_folder(&folder)?;
         let namespace = format!("{}{}", scenario.name, cluster.suffix);
-        Ok(Self { cluster, scenario, namespace, folder, healthy_seconds, since: clock::wall() })
+        Ok(Self { cluster, scenario, namespace, folder, healthy_seconds, since: clock::wall(), until: OnceCell::new() })
     }
 
     /// Starts the pods and follows the steps. Fails if the scenario's failure did not happen. Returns the scenario's part
@@ -67,6 +70,7 @@ impl<'a> Trial<'a> {
         }
         clients.iter_mut().try_for_each(wait_for_client)?;
         wait_seconds(VERDICT_SECONDS);
+        self.until.get_or_init(clock::wall);
         self.write("pods.json", &self.kubectl(&["get", "pods", "--output=json"])?)?;
         let time = start..=clock::ktime().0;
         Ok((
@@ -82,6 +86,7 @@ impl<'a> Trial<'a> {
         let why = |format: &str| {
             let mut why = self.cluster.mesh_tracer();
             why.args(["why", "--all-nodes", &full_name, "--details", "--output", format]);
+            why.args(self.until.get().map(|until| format!("--until={until}")));
             shell::read_output(why.args(["--since", &self.since.to_string()]))
         };
         self.write(&format!("why-{name}.txt"), &why("text")?)?;

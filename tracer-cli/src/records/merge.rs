@@ -6,7 +6,7 @@
 use super::{RecordEndpoint, SourceLine};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
-use tracer_api::{PublicCode, Record};
+use tracer_api::{GatewayVisit, PublicCode, Record};
 use tracer_engine::record::FlowOutcome;
 
 /// The number of lines that may wait for the reports of other nodes. If there are more, the merger returns the earliest
@@ -151,8 +151,13 @@ pub(crate) struct ReportTraits<'r> {
     pub(crate) candidates: Vec<&'r str>,
     pub(crate) by_source: bool,
     pub(crate) has_failure: bool,
-    /// Whether the report has the path through a gateway, which only the gateway's node knows.
+    /// The result of `knows_gateway`.
     pub(crate) has_path: bool,
+}
+
+/// Returns whether a record has what only the gateway's node knows of a failure: its path, or the backends that it missed.
+pub(crate) fn knows_gateway(class: &str, gateway: Option<&GatewayVisit>) -> bool {
+    gateway.is_some_and(|gateway| !gateway.path.is_empty() || class == "rejected" && !gateway.backends.is_empty())
 }
 
 impl ReportTraits<'_> {
@@ -180,7 +185,7 @@ impl<'r> From<&'r Record> for ReportTraits<'r> {
             candidates: record.candidates.iter().map(|candidate| &*candidate.reason).collect(),
             by_source: record.reporter == "source",
             has_failure: record.failure.is_some(),
-            has_path: record.gateway.as_ref().is_some_and(|gateway| !gateway.path.is_empty()),
+            has_path: knows_gateway(&record.class, record.gateway.as_deref()),
         }
     }
 }

@@ -52,8 +52,8 @@ pub(super) struct SubjectFlows {
     failures: HashMap<u64, Report>,
     /// The hashes of the ids of the flows that had a failed request.
     flows_with_failures: HashSet<u64>,
-    /// The DNS look-ups that worked after they had failed.
-    resolved: Vec<Success>,
+    /// The DNS look-ups that worked after they had failed, and the second reports of flows that worked.
+    other_successes: Vec<Success>,
     table: SeriesTable,
     routes: ClientRoutes,
     matches: NameMatches,
@@ -168,7 +168,7 @@ impl SubjectFlows {
         }
         if record.is_lookup_notice() {
             let is_resolved = record.lookup.as_ref().is_some_and(|lookup| lookup.is_resolved() && !lookup.other_names);
-            return self.resolved.extend(is_resolved.then(|| Success {
+            return self.other_successes.extend(is_resolved.then(|| Success {
                 call: record.into(),
                 time: record.time,
                 order: FlowOrder::of(&record.id),
@@ -244,6 +244,10 @@ impl SubjectFlows {
         });
         for (better, worse) in ranked.collect::<Vec<_>>() {
             let Some(removed) = self.flows.remove(&worse) else { continue };
+            // A failure that the gateway's node explains is compared with the successes of that node.
+            let has_worked = self.flows.get(&better).is_some_and(|flow| flow.success.is_some())
+                && [better, worse].iter().all(|id| !self.flows_with_failures.contains(id));
+            self.other_successes.extend(removed.success.filter(|_| has_worked));
             if let Some(report) = self.flows.get_mut(&better).and_then(|flow| flow.problem.as_mut()) {
                 report.route = report.route.or(removed.route);
                 report.is_confirmed |= removed.problem.is_some();
@@ -343,8 +347,10 @@ impl SubjectFlows {
         let mut reports = self.reconciled_reports();
         judge_tries(&self.table.series, &self.routes, watch, &mut reports);
         let healthy = self.flows.iter().filter(|(id, _)| !self.flows_with_failures.contains(id));
-        let successes =
-            Successes::new(&reports, healthy.filter_map(|(_, flow)| flow.success).chain(self.resolved.iter().copied()));
+        let successes = Successes::new(
+            &reports,
+            healthy.filter_map(|(_, flow)| flow.success).chain(self.other_successes.iter().copied()),
+        );
         group_problems(&self.table.series, &self.routes, &reports, &successes, watch.now, is_in_series)
     }
 }

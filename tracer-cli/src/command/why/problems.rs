@@ -78,7 +78,9 @@ pub(super) fn group_problems(
         judge_by_records(&mut problem, counted, successes, now);
         problem.only_connections_checked = problem.is_over()
             && !counted.iter().any(|report| {
-                series[report.series].is_http || report.route.is_some_and(|route| routes.get(route).is_http)
+                report.call.is_lookup
+                    || series[report.series].is_http
+                    || report.route.is_some_and(|route| routes.get(route).is_http)
             });
         Some(problem)
     };

@@ -42,7 +42,7 @@ impl ClientRoutes {
         verdict: (&str, Option<&str>),
         is_http: bool,
     ) -> Option<usize> {
-        let key = call.by_source.then_some((call.client, call.route))?;
+        let key = (call.by_source && !call.is_lookup).then_some((call.client, call.route))?;
         let index = if let Some(index) = self.indexes.get(&key) {
             *index
         } else {

@@ -5,7 +5,7 @@
 
 use super::call::{FlowOrder, ObservedCall};
 use crate::command::text::describe_response;
-use crate::records::{RecordEndpoint, describe_lookup};
+use crate::records::{RecordEndpoint, describe_lookup, knows_gateway};
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -218,7 +218,7 @@ impl Series {
 
     /// Returns whether the series has the path through a gateway, which only the gateway's node knows.
     pub(super) fn has_path(&self) -> bool {
-        self.newest.gateway.as_ref().is_some_and(|gateway| !gateway.path.is_empty())
+        knows_gateway(&self.key.problem.class, self.newest.gateway.as_deref())
     }
 }
 
