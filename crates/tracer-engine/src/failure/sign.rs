@@ -160,21 +160,23 @@ impl Ending {
         let (pause, waited) = (Duration::from(dialogue.pause), Duration::from(dialogue.waited));
         let is_reset_at_once = close.first_fin.is_none() && waited < UNREAD_RESET && side == Side::Client;
         let is_unread = is_open && (dialogue.crossing.is_some() || close.unread || is_reset_at_once);
+        // A server can close with the whole answer in its send buffer. The client's reset then stops the rest.
+        let unfinished = dialogue.unfinished.filter(|_| side == Side::Client || close.reset != Some(Reset::Received));
         let is_late = dialogue.crossing == Some(Crossing::AfterFin);
         Some(Self {
             at: event_at.before(dialogue.since_end.into()),
             opened: close.opened,
             by,
             reset: close.reset.is_some(),
-            is_open: is_open || dialogue.unfinished.is_some(),
-            unfinished: dialogue.unfinished,
+            is_open: is_open || unfinished.is_some(),
+            unfinished,
             is_unread,
             is_reused: match dialogue.protocol {
                 Protocol::Http1 | Protocol::Http2 => dialogue.has_answered,
                 Protocol::Opaque => dialogue.turns >= 2,
                 Protocol::Tls => dialogue.turns >= 4,
             },
-            waited: if dialogue.unfinished.is_some() { pause + waited } else { waited },
+            waited: if unfinished.is_some() { pause + waited } else { waited },
             idle: if is_unread && !is_late { pause + waited } else { dialogue.quiet.into() },
             pause,
             protocol: dialogue.protocol,

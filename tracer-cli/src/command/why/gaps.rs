@@ -96,11 +96,11 @@ pub(super) fn find_open_outcome(answer: &WhyAnswer, guard: &ClassGuard) -> Optio
 pub(super) fn blind_spots(reads_dns: bool) -> Vec<Limitation> {
     let dns = if reads_dns { "encrypted DNS, and look-ups of other records than addresses" } else { "DNS look-ups" };
     let limitation = |kind: GapKind, says: &str| Limitation { code: kind.code().into(), says: says.to_owned() };
-    vec![
-        limitation(GapKind::ApplicationTls, "answers inside the application's own TLS"),
-        limitation(GapKind::DnsLookups, dns),
-        limitation(GapKind::GrpcStatus, "gRPC statuses that HPACK compressed to an index"),
-    ]
+    // Every daemon that reads DNS also follows HPACK's table.
+    let older = "with a daemon of an older release: repeated gRPC statuses, hangs and cut answers";
+    let always = [(GapKind::ApplicationTls, "answers inside the application's own TLS"), (GapKind::DnsLookups, dns)];
+    let all = always.into_iter().chain((!reads_dns).then_some((GapKind::GrpcStatus, older)));
+    all.map(|(kind, says)| limitation(kind, says)).collect()
 }
 
 /// Returns the gap of a subject that has no record, and no pod that facts confirm. `places` is `None` without facts.

@@ -158,7 +158,7 @@ fn reassures_only_about_application_flows_and_covered_time() {
             "2026-11-23 10:00:01 to 10:00:30 UTC, the end of the recording, reported by n1"
         ]
     );
-    assert!(text.contains("not visible: answers inside the application's own TLS; gRPC statuses"), "{text}");
+    assert!(text.contains("not visible: answers inside the application's own TLS; encrypted DNS"), "{text}");
 }
 
 #[test]

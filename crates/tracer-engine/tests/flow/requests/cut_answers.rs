@@ -1,7 +1,10 @@
 //! Responses that begin well, and end before their body is complete.
 
-use super::{CLIENT, IDLE, SECOND, SERVER, Scene, count, details};
-use tracer_engine::socket::{Answer, AnswerError, Dialogue, Direction, FinSender, Millis, SocketChange, Unfinished};
+use super::{CLIENT, IDLE, PLAIN_SERVER, SECOND, SERVER, Scene, count, details};
+use crate::wire::payloads;
+use tracer_engine::socket::{
+    Answer, AnswerError, Close, Dialogue, Direction, FinSender, Millis, Reset, SocketChange, Unfinished,
+};
 use tracer_istio::verdict::{Cause, Reason};
 
 const CUT: Dialogue = Dialogue { unfinished: Some(Unfinished::Body(300)), ..IDLE };
@@ -44,4 +47,26 @@ fn a_stream_that_is_reset_within_its_answer_is_cut() {
     }
     let verdict = scene.only_failure(&[CLIENT, SERVER]).verdict;
     assert_eq!((verdict.reason, verdict.cause()), (Some(Reason::AnswerCut), Some(Cause::AppEndedAnswer)));
+}
+
+#[test]
+fn a_server_whose_last_bytes_the_client_refuses_has_cut_nothing() {
+    for (reset, expected) in [(None, 1), (Some(Reset::Received), 0)] {
+        let mut scene = Scene::new();
+        let conn = scene.plain_call(&payloads::http("old"), &payloads::direct_response(200));
+        let dialogue = Some(Dialogue { client: Some(Direction::Received), speaker: Direction::Sent, ..CUT });
+        let first_fin = Some(FinSender::This);
+        let close = Close {
+            opened: None,
+            sent: 900,
+            received: 100,
+            reset,
+            first_fin,
+            unread: false,
+            timed_out: false,
+            dialogue,
+        };
+        scene.emit(conn.server.expect("an accepted socket"), SocketChange::Closed(close));
+        assert_eq!(scene.failures(&[PLAIN_SERVER]).len(), expected);
+    }
 }

@@ -14,7 +14,7 @@ const MAX_CAUSES = 25;
 const HEADINGS = ["#", "State", "Last (UTC)", "Count", "From", "To", "Reason (cause)"];
 
 /** The failures that no daemon can see. */
-const UNSEEN = "Not visible: answers inside the application's own TLS; gRPC statuses that HPACK compressed to an index.";
+const UNSEEN = "Not visible: answers inside the application's own TLS; encrypted DNS, and look-ups of other records than addresses.";
 
 /** The key of the problem that the user chose in the table. It outlasts a redraw. */
 let chosenKey = null;
