@@ -42,11 +42,26 @@ pub const SHORT_ANSWER: usize = 512;
 #[map]
 static STEPS: Array<u32> = Array::with_max_entries(8192, 0);
 
-/// One step of a loop. It returns `MORE` or `DONE`. Its position must be in the socket's entry and not on the stack,
-/// because the verifier would check the step again for each value on the stack.
-pub type Step = extern "C" fn(*const c_void, *const c_void, *const c_void, &mut Payload<'_>) -> i64;
-pub const MORE: i64 = 0;
-pub const DONE: i64 = 1;
+/// One step of a loop. Its position must be in the socket's entry and not on the stack, because the verifier would check
+/// the step again for each value on the stack.
+pub trait Step {
+    /// Returns `MORE` or `DONE`.
+    fn take(payload: &mut Payload<'_>) -> bool;
+}
+pub const MORE: bool = false;
+pub const DONE: bool = true;
+
+extern "C" fn take_step<S: Step>(
+    _: *const c_void,
+    _: *const c_void,
+    _: *const c_void,
+    payload: &mut Payload<'_>,
+) -> i64 {
+    let result = i64::from(S::take(payload));
+    // The verifier demands 0 or 1. LLVM would leave out the mask, because it knows more about the value.
+    // SAFETY: a reference is valid.
+    unsafe { (&raw const result).read_volatile() & 1 }
+}
 
 /// Returns the ticks between two times. If two CPUs read the clock in the same jiffy, `now` can be the earlier one.
 #[inline(always)]
@@ -86,7 +101,8 @@ impl Payload<'_> {
     }
 
     #[inline(always)]
-    pub fn repeat(&mut self, step: Step) {
+    pub fn repeat<S: Step>(&mut self) {
+        let step = take_step::<S>;
         // SAFETY: the helper passes `self` to `step`, and `self` lives during the call.
         unsafe {
             bpf_for_each_map_elem((&raw const STEPS).cast_mut().cast(), step as *mut c_void, (&raw mut *self).cast(), 0)
@@ -131,7 +147,7 @@ impl Payload<'_> {
         context.emit_with::<AnswerRecord<N>>(kind::ANSWER, |record| {
             // SAFETY: `record` points at a reserved record of this very type; `copy` writes at most N bytes.
             unsafe {
-                (&raw mut (*record).event.header).write(context.header(kind::ANSWER));
+                context.write_header(&raw mut (*record).event.header, kind::ANSWER);
                 (&raw mut (*record).event.body).write(body);
                 let length = bytes.copy::<N>(self.ctx, (&raw mut (*record).bytes).cast());
                 (*record).event.body.length = length.unwrap_or(0);

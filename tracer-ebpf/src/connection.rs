@@ -83,7 +83,9 @@ fn report_untracked(context: &EventContext<'_>) {
 
 /// Starts to track an open socket that sends payload and has no entry. It is older than the probes, or the maps were
 /// full when it opened. Only the sending side does this, because it holds the socket's lock.
-#[inline(always)]
+///
+/// It has a stack frame of its own, so that the entry does not take the room of the loops in `http1` and `http2`.
+#[inline(never)]
 pub fn adopt_sender(cookie: u64, sk: Sock) {
     let Some(tcp) = sk.as_tcp() else { return };
     let mut place = MaybeUninit::uninit();

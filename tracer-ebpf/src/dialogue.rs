@@ -60,12 +60,28 @@ pub fn follow_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: 
             detect_protocol(ctx, socket, segment, direction);
         }
     }
-    let mut payload = Payload { ctx, socket, segment, direction, now, begins_turn };
-    match payload.socket.dialogue.protocol {
-        protocol::HTTP1 => http1::follow(&mut payload, is_in_order),
-        protocol::HTTP2 => http2::follow(&mut payload, is_in_order, is_first),
-        _ => {}
+    if socket.dialogue.protocol < protocol::HTTP1 {
+        return;
     }
+    let flags = hide(u32::from(begins_turn) | u32::from(is_in_order) << 1 | u32::from(is_first) << 2);
+    let (sequence, offset, length) = (hide(segment.sequence), hide(segment.offset), hide(segment.length));
+    let (segment, now) = (TcpSegment { sequence, offset, length, ..segment }, hide(now));
+    let mut payload = Payload { ctx, socket, segment, direction, now, begins_turn: flags & 1 != 0 };
+    if payload.socket.dialogue.protocol == protocol::HTTP1 {
+        http1::follow(&mut payload, flags & 2 != 0);
+    } else {
+        http2::follow(&mut payload, flags & 2 != 0, flags & 4 != 0);
+    }
+}
+
+/// Always 0, which the verifier cannot know.
+static ZERO: SharedWord = SharedWord::new(0);
+
+/// Returns the same number, but the verifier forgets what it knew of it. Linux 6.1 would check the loops of HTTP again for
+/// each range of each value that the paths before them have found.
+#[inline(always)]
+fn hide(value: u32) -> u32 {
+    value ^ ZERO.read() as u32
 }
 
 /// Returns whether a segment has the length of one encrypted alert, in TLS 1.3 or with the usual ciphers of TLS 1.2. The

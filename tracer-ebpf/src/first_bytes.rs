@@ -198,7 +198,7 @@ fn emit_payload<const N: usize>(ctx: &SkBuffContext, context: &EventContext<'_>,
     context.emit_with::<FirstBytesRecord<N>>(kind::FIRST_BYTES, |record| {
         // SAFETY: `record` points at a reserved record of this very type; `copy` writes at most N bytes into `bytes`.
         unsafe {
-            (&raw mut (*record).event.header).write(context.header(kind::FIRST_BYTES));
+            context.write_header(&raw mut (*record).event.header, kind::FIRST_BYTES);
             match segment.copy::<N>(ctx, (&raw mut (*record).bytes).cast()) {
                 Some(length) => {
                     (&raw mut (*record).event.body).write(FirstBytesBody { direction, length });

@@ -3,14 +3,12 @@
 //! A status is read only while a request waits, and only at the start of a segment or at the known end of a response. So
 //! a body that looks like a response is not mistaken for one. Of a head, only the headers that frame the body are read.
 
-use core::ffi::c_void;
-
 use tracer_common::dialogue::answer_part::{
     BODY, CHUNK, CHUNK_EXTENSION, CHUNK_SIZE, LENGTH, LINE_REST, LINE_START, NONE, STATUS,
 };
 use tracer_common::dialogue::{AnswerBody, protocol};
 
-use crate::answers::{DONE, MORE, Payload, open_requests, ticks_since};
+use crate::answers::{DONE, MORE, Payload, Step, open_requests, ticks_since};
 use crate::packet::ReadPacket;
 use crate::waits;
 
@@ -47,7 +45,7 @@ pub fn follow(payload: &mut Payload<'_>, is_in_order: bool) {
     } else if !expect_status(payload, is_in_order) {
         return;
     }
-    payload.repeat(read_part);
+    payload.repeat::<ResponsePart>();
     if payload.socket.dialogue.answer_part == STATUS || position(payload) < payload.segment.length {
         payload.socket.dialogue.answer_part = NONE;
     }
@@ -123,7 +121,17 @@ fn advance(payload: &mut Payload<'_>, by: u32) {
     payload.socket.reader.next_frame[0] = payload.socket.reader.next_frame[0].wrapping_add(by);
 }
 
-extern "C" fn read_part(_: *const c_void, _: *const c_void, _: *const c_void, payload: &mut Payload<'_>) -> i64 {
+struct ResponsePart;
+
+impl Step for ResponsePart {
+    #[inline(always)]
+    fn take(payload: &mut Payload<'_>) -> bool {
+        read_part(payload)
+    }
+}
+
+#[inline(always)]
+fn read_part(payload: &mut Payload<'_>) -> bool {
     let at = position(payload);
     if at >= payload.segment.length {
         return DONE;

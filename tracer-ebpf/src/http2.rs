@@ -3,8 +3,6 @@
 //! The daemon follows HPACK's dynamic table. So it gets every header block of the server that can change this table or
 //! show an error, in pieces if the block spans segments.
 
-use core::ffi::c_void;
-
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::Array;
 use tracer_common::MAX_FIRST_BYTES;
@@ -14,7 +12,7 @@ use tracer_common::dialogue::frame::{
 };
 use tracer_common::dialogue::{AnswerBody, UNKNOWN_TICKS, answer_state};
 
-use crate::answers::{DONE, MORE, Payload, SHORT_ANSWER, excess, open_requests, ticks_since};
+use crate::answers::{DONE, MORE, Payload, SHORT_ANSWER, Step, excess, open_requests, ticks_since};
 use crate::waits;
 
 const PREFACE_LENGTH: u32 = 24;
@@ -110,7 +108,7 @@ fn position(payload: &Payload<'_>) -> i32 {
 #[inline(always)]
 pub fn follow(payload: &mut Payload<'_>, is_in_order: bool, is_first: bool) {
     find_first_frame(payload, is_in_order, is_first);
-    payload.repeat(read_next);
+    payload.repeat::<NextFrame>();
     let (index, length) = (index(payload), payload.segment.length);
     let at = position(payload);
     let unread = (length as i32).wrapping_sub(at);
@@ -162,8 +160,18 @@ fn lose_frames(payload: &mut Payload<'_>) {
     }
 }
 
+struct NextFrame;
+
+impl Step for NextFrame {
+    #[inline(always)]
+    fn take(payload: &mut Payload<'_>) -> bool {
+        read_next(payload)
+    }
+}
+
 /// Reads one frame header, or emits one more piece of a frame.
-extern "C" fn read_next(_: *const c_void, _: *const c_void, _: *const c_void, payload: &mut Payload<'_>) -> i64 {
+#[inline(always)]
+fn read_next(payload: &mut Payload<'_>) -> bool {
     let (at, length) = (position(payload) as u32, payload.segment.length);
     let (is_from_client, unsent) = (payload.is_from_client(), payload.socket.reader.unsent);
     let (start, body) = if !is_from_client && unsent != 0 {

@@ -41,7 +41,7 @@ impl EventContext<'_> {
         self.emit_with::<Event<B>>(kind, |event| {
             // SAFETY: `event` points at a reserved record of this very type; only its fields are written.
             unsafe {
-                (&raw mut (*event).header).write(self.header(kind));
+                self.write_header(&raw mut (*event).header, kind);
                 (&raw mut (*event).body).write(body);
             }
             true
@@ -65,6 +65,19 @@ impl EventContext<'_> {
             record.discard(u64::from(BPF_RB_NO_WAKEUP));
         }
         is_filled
+    }
+
+    /// Writes the header of an event without a copy on the stack, which has only 512 bytes for a program and its loops.
+    ///
+    /// # Safety
+    /// `to` must be valid for writes.
+    #[inline(always)]
+    pub unsafe fn write_header(&self, to: *mut EventHeader, kind: u32) {
+        // SAFETY: the caller's promise. The socket is not in the ring.
+        unsafe {
+            ((*to).at, (*to).cookie, (*to).kind, (*to).padding) = (self.at, self.cookie, kind, 0);
+            (&raw mut (*to).socket).copy_from_nonoverlapping(self.socket, 1);
+        }
     }
 
     #[inline(always)]

@@ -96,8 +96,10 @@ fn emit(socket: &TrackedSocket, stage: u8, requests: u16, waited: u32, reading: 
     context.emit_with::<Event<WaitBody>>(kind::WAIT, |event| {
         // SAFETY: `event` points at a reserved record of this very type.
         unsafe {
-            (&raw mut (*event).header).write(context.header(kind::WAIT));
-            (&raw mut (*event).body).write(WaitBody { waited, requests, stage, reading, dialogue: socket.dialogue });
+            context.write_header(&raw mut (*event).header, kind::WAIT);
+            let body = &raw mut (*event).body;
+            ((*body).waited, (*body).requests, (*body).stage, (*body).reading) = (waited, requests, stage, reading);
+            (&raw mut (*body).dialogue).copy_from_nonoverlapping(&raw const socket.dialogue, 1);
         }
         true
     });
