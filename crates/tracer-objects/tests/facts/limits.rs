@@ -202,3 +202,18 @@ fn unreadable_limits_count_as_unset() {
         assert_eq!(*fact_as!(Pod, &pod.to_string()).template, PodTemplate::default());
     }
 }
+
+#[test]
+fn notes_whether_the_mesh_has_an_access_log() {
+    for (mesh, has_access_log) in [
+        (json!({"accessLogFile": "/dev/stdout"}), true),
+        (json!({"defaultProviders": {"accessLogging": ["envoy"]}}), true),
+        (json!({"accessLogFile": "", "defaultProviders": {"metrics": ["prometheus"]}}), false),
+    ] {
+        let metadata = json!({"namespace": "istio-system", "name": "istio"});
+        let map =
+            json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"mesh": mesh.to_string()}});
+        let Fact::MeshConfig(config_map) = taped(&map).0 else { panic!("not a mesh configuration") };
+        assert_eq!(config_map.config.limits.has_access_log, has_access_log, "{mesh}");
+    }
+}

@@ -50,6 +50,13 @@ pub(super) fn describe_verdict(problem: &Problem) -> String {
     if reason.is_none() && candidates.is_empty() {
         return symptom.as_deref().unwrap_or("unknown reason").to_owned();
     }
+    // One candidate alone would look like a reason.
+    if let (None, [only]) = (reason, &candidates[..])
+        && problem.class == "rejected"
+    {
+        let cause = only.cause.as_ref().map(|cause| format!(" ({cause})")).unwrap_or_default();
+        return format!("possibly {}{cause}", only.reason);
+    }
     let candidates = candidates.iter().map(|candidate| &candidate.reason);
     describe_reason(reason.as_ref(), cause.as_ref(), candidates, symptom.as_ref())
 }

@@ -251,3 +251,31 @@ fn describes_the_records_that_old_and_new_daemons_lack() {
         }
     }
 }
+
+#[test]
+fn prints_the_command_for_the_proxys_log_if_there_is_no_reason() {
+    const COMMAND: &str =
+        "kubectl logs pod/web-0 --namespace=shop --container=istio-proxy --since-time=2026-11-23T09:59:58Z";
+    for (enabled, grpc_status, filter) in [(true, Value::Null, "-w 503"), (false, json!(14), "-v via_upstream")] {
+        let line = failure(&RACE, 1, |value| {
+            leave_open(value);
+            value["failure"]["grpc_status"] = grpc_status;
+            value["proxy_logs"] = json!([{"at": "destination-proxy", "namespace": "shop", "pod": "web-0",
+                                          "since": "2026-11-23T10:00:00Z", "enabled": enabled}]);
+        });
+        let text = stdout(&why(journal(&[line]).path(), &["shop/web"]));
+        assert!(text.lines().any(|line| line == format!("{COMMAND} | grep {filter}")), "{text}");
+        assert_eq!(text.contains("Access logs are off"), !enabled, "{text}");
+    }
+}
+
+#[test]
+fn does_not_show_one_candidate_as_the_reason() {
+    let line = failure(&RACE, 1, |value| {
+        leave_open(value);
+        value["candidates"] =
+            json!([{"class": "rejected", "reason": "authorization-denied", "cause": "external-service"}]);
+    });
+    let text = stdout(&why(journal(&[line]).path(), &["shop/web"]));
+    assert!(text.contains("possibly authorization-denied (external-service)"), "{text}");
+}

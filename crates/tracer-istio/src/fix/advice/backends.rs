@@ -62,7 +62,7 @@ pub(super) fn describe_fault(context: &FixContext<'_>) -> Option<CaseTexts> {
     let proxy = name_proxy(context);
     Some(CaseTexts {
         explanation: Some(format!(
-            "A route of {routes} has a `fault.abort`, so {proxy} answers {status} to the percentage of requests that it names."
+            "A route of {routes} has a `fault.abort`, so {proxy} answers {status} to the percentage of requests that it names. A gRPC client gets a status of gRPC instead."
         )),
         remedy: Some(format!("If the fault is left over from a test, remove it from {routes}.")),
         ..CaseTexts::default()
