@@ -4,7 +4,7 @@ use crate::record::{
     EvidenceKind, EvidenceLine, Failure, FlowId, FlowOutcome, FlowRecord, LegKind, Party, Reporter, SeenFrom,
     Simulation, Traffic, VerdictScope,
 };
-use crate::socket::{Lookup, LookupEvent, LookupResult, SocketOwner};
+use crate::socket::{Lookup, LookupEvent, LookupResult, Socket};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
@@ -16,7 +16,7 @@ use tracer_istio::fix::{Fix, admit_lookups};
 use tracer_istio::mesh::facts::{Enrolment, ObjectKey, Pod, Transport};
 use tracer_istio::mesh::index::{AddressOwner, Attribution, Index};
 use tracer_istio::mesh::network_policy::find_cut_lifelines;
-use tracer_istio::net::{DNS_PROXY_PORT, Ktime, Name, ZTUNNEL_MARK};
+use tracer_istio::net::{DNS_PROXY_PORT, Ktime, Name};
 use tracer_istio::party::party;
 use tracer_istio::verdict::{Basis, Cause, Causes, Class, Reason, Security, Verdict};
 use tracer_istio::walk::outcome::Component;
@@ -87,7 +87,7 @@ impl LookupJudge {
             AddressOwner::Pod(pod) | AddressOwner::Tombstone(pod) => Some(pod),
             _ => None,
         };
-        if pod.is_some_and(|pod| is_of_proxy(pod, &event.socket.owner)) {
+        if pod.is_some_and(|pod| is_of_proxy(pod, event)) {
             return None;
         }
         let finding = event.lookup.result.is_failure().then(|| self.find_reason(index, event, pod));
@@ -170,16 +170,18 @@ fn strip_own_domain(index: &Index, name: &str, pod: &Pod) -> Option<Name> {
 }
 
 /// Returns whether a proxy asked for itself. Envoy keeps resolving the hosts of all ServiceEntries and of its tracing
-/// backend, whether a request needs them or not. Both proxies also forward the application's DNS over TCP.
-fn is_of_proxy(pod: &Pod, owner: &SocketOwner) -> bool {
+/// backend, whether a request needs them or not.
+///
+/// A proxy's questions over TCP are those of the application. The pod's iptables redirects them to port 15001, so the
+/// probes see them only when the proxy forwards them.
+fn is_of_proxy(pod: &Pod, LookupEvent { socket: Socket { owner, .. }, lookup, .. }: &LookupEvent) -> bool {
     match &*pod.enrolment {
-        Enrolment::Sidecar(proxy) => {
+        Enrolment::Sidecar(proxy) if !lookup.is_tcp => {
             proxy.capture.proxy_uids.contains(&owner.uid) && pod.template.user != Some(owner.uid)
                 || owner.has_proxy_group && owner.uid == 0
         }
         Enrolment::Gateway => true,
-        Enrolment::Ambient(_) => owner.mark == ZTUNNEL_MARK,
-        Enrolment::None => false,
+        Enrolment::Sidecar(_) | Enrolment::Ambient(_) | Enrolment::None => false,
     }
 }
 

@@ -77,9 +77,11 @@ fn names_the_setting_of_redis() {
 fn finds_nothing_in_applications_that_work() {
     for name in ["etcd-chart", "idle-redis", "kafka", "mariadb", "prom-sidecar", "redis-tutorial"] {
         let answer: Value = serde_json::from_str(&Moment::open(&format!("{name}/working")).ask_why("json")).unwrap();
-        assert_eq!([&answer["troubles"], &answer["gaps"]], [&Value::Array(Vec::new()); 2], "{name}");
+        // These tapes are from a daemon that did not read DNS.
+        let gaps: Vec<_> = answer["gaps"].as_array().unwrap().iter().map(|gap| &gap["code"]).collect();
+        assert_eq!((&answer["troubles"], gaps), (&Value::Array(Vec::new()), vec![&"dns-lookups".into()]), "{name}");
         // The tape of Redis begins with the failures that were repaired.
-        assert_eq!(answer["conclusion"], if name == "redis-tutorial" { "problems" } else { "clear" }, "{name}");
+        assert_eq!(answer["conclusion"], if name == "redis-tutorial" { "problems" } else { "incomplete" }, "{name}");
     }
 }
 

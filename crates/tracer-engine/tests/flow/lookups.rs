@@ -197,5 +197,7 @@ fn a_success_is_no_failure_and_a_sidecars_own_lookup_has_no_record() {
     );
     let mut of_proxy = event("zipkin.istio-system", NoSuchName, DNS);
     of_proxy.socket.owner.uid = 1337;
-    assert_eq!(judge(engine(&cluster()), of_proxy, None), None);
+    assert_eq!(judge(engine(&cluster()), of_proxy.clone(), None), None);
+    of_proxy.lookup.is_tcp = true;
+    assert!(judge(engine(&cluster()), of_proxy, None).is_some(), "the sidecar forwards the application's TCP");
 }

@@ -3,6 +3,7 @@
 //! This module has no clock, and reads the probes' maps only through [`NameTable`]. Only the names of failed look-ups
 //! leave it.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use tracer_common::dns::{NameKey, NameState};
 use tracer_engine::socket::{Lookup, LookupEvent, LookupResult, Socket};
 use tracer_istio::net::Ktime;
 
-use super::name::{is_in_cluster, is_next_in_cluster};
+use super::name::{common_stem, is_in_cluster, is_next_in_cluster};
 use super::search::{NameSearch, NameTry, SearchLink, is_expansion};
 
 /// The number of failing names that one client has events for. Its further names share their events.
@@ -109,9 +110,11 @@ impl ClientLookups {
         self.knows_domains |= is_in_cluster(&next.name);
         let knows_domains = self.knows_domains;
         let links = self.searches.iter_mut().filter_map(|search| Some((search.link(&next, knows_domains)?, search)));
-        // The id of a question is the surest link.
+        // The id of a question is the surest link. `db.blog` in a domain also looks like `db` in a longer one.
         let rank = |(link, search): &(SearchLink, &mut NameSearch)| {
-            (*link != SearchLink::Repeat, search.current.last.id != next.id)
+            let last = &search.current.last;
+            let is_repeat = *link == SearchLink::Repeat;
+            (!is_repeat, is_repeat && last.id != next.id, Reverse(common_stem(search.name(), &next.name).len()))
         };
         if let Some((link, search)) = links.min_by_key(rank) {
             search.add(next, link);

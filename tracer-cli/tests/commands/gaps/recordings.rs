@@ -190,7 +190,10 @@ fn a_journal_proves_only_the_time_and_the_names_of_its_records() {
 fn a_tape_tells_an_idle_workload_from_a_wrong_name_and_has_the_facts_for_a_patch() {
     let files = [("tape", &read_data("released/7e8ff8f2/permissive.tape")[..])];
     let quiet = "--since 2026-12-28T07:03:24Z --fail-on rejected --tape tape";
-    run_command(&files, &format!("why data/db {quiet}")).assert(0, &["no problems, and no new application flows"]);
+    // That release did not read DNS.
+    let idle = run_command(&files, &format!("why data/db {quiet} --allow-gaps dns-lookups -o json"));
+    assert_eq!((idle.status, gap_codes(&parse(&idle))), (0, vec!["dns-lookups"]));
+    run_command(&files, &format!("why data/db {quiet}")).assert(1, &["gap (dns-lookups): DNS was not read"]);
     run_command(&files, &format!("why data/bd {quiet}")).assert(1, &["gap (unknown-name): "]);
     let demo = run_command(&[("tape", &read_data("tapes/demo/input.jsonl"))], "why shop/web --tape tape");
     demo.assert(0, &["host-is-pod-ip", "kubectl create -f -", "name: web-headless"]);

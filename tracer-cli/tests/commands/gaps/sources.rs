@@ -77,7 +77,10 @@ fn a_duration_asks_about_the_time_until_now() {
 fn a_tape_of_another_time_adds_no_gap() {
     let [new, old] = ["released/7e8ff8f2/permissive.tape", "tapes/demo/input.jsonl"].map(read_data);
     for command in ["why", "observe"] {
-        let args = format!("{command} --fail-on rejected --tape new old --since 2026-12-28T07:03:17Z");
+        // The new tape itself is from a release that did not read DNS.
+        let args = format!(
+            "{command} --fail-on rejected --allow-gaps dns-lookups --tape new old --since 2026-12-28T07:03:17Z"
+        );
         run_command(&[("new", &new), ("old", &old)], &args).assert(0, &[]);
     }
 }
@@ -106,7 +109,11 @@ fn a_problem_without_a_patch_has_no_gap_of_the_simulation() {
     let ask = |args| ask_tape("apps/etcd-chart/working/node.tape", args).out;
     let (short, long) = (ask("why"), ask("why --details"));
     assert!(short.contains("This has stopped") && !short.contains("EnvoyFilter"), "{short}");
-    assert!(long.contains("Note: EnvoyFilter istio-system/alpn") && !long.contains("gap ("), "{long}");
+    assert!(
+        long.contains("Note: EnvoyFilter istio-system/alpn")
+            && !long.replace("gap (dns-lookups)", "").contains("gap ("),
+        "{long}"
+    );
 }
 
 #[test]
