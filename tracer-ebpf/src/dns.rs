@@ -163,24 +163,15 @@ fn note_question(ctx: &SkBuffContext, transport: Transport, message: &Message) -
     if message.family == 0 {
         client.asked_ipv4_at = at;
     }
-    let write_socket = |socket: &mut SocketInfo| {
-        // SAFETY: both helpers take the program's own context.
-        (socket.cgroup, socket.uid) = unsafe { (bpf_skb_cgroup_id(ctx.skb.skb), bpf_get_socket_uid(ctx.skb.skb)) };
-        (socket.netns, socket.flags) = (read_netns_at(address), read_proxy_flag_at(address));
-        // SAFETY: the verifier rewrites this into a checked load of the context.
-        socket.mark = unsafe { (*ctx.skb.skb).mark };
-        (socket.local, socket.remote) = (to_bytes(source), to_bytes(destination));
-        (socket.local_port, socket.remote_port) = (transport.source_port, transport.destination_port);
-    };
     let blank = DNS_BLANK.get(0)?;
     if !take(client, budget::QUESTIONS) || DNS_QUESTIONS.insert(key, blank, u64::from(BPF_NOEXIST)).is_err() {
-        write_socket(&mut client.socket);
+        write_socket(ctx, transport, address, [source, destination], &mut client.socket);
         client.skipped_at = at;
         return count_unread(client, budget::QUESTIONS);
     }
     // SAFETY: an entry of a map.
     let question = unsafe { &mut *DNS_QUESTIONS.get_ptr_mut(key)? };
-    write_socket(&mut question.socket);
+    write_socket(ctx, transport, address, [source, destination], &mut question.socket);
     (question.client, question.name_hash, question.label_hash) = (id, message.name_hash, message.label_hash);
     (question.servers[0], question.id) = (server, message.id);
     let needs_ipv6 = transport.is_ipv6 && !is_recent(client.asked_ipv4_at, at, FAMILY_MEMORY);
@@ -195,6 +186,28 @@ fn note_question(ctx: &SkBuffContext, transport: Transport, message: &Message) -
         (&raw mut question.asked_at).write_volatile(at);
     }
     Some(())
+}
+
+/// Describes the socket of a question. `address` is its place in memory.
+#[inline(always)]
+fn write_socket(
+    ctx: &SkBuffContext,
+    transport: Transport,
+    address: u64,
+    [source, destination]: [[u64; 2]; 2],
+    socket: &mut SocketInfo,
+) {
+    // SAFETY: both helpers take the program's own context.
+    (socket.cgroup, socket.uid) = unsafe { (bpf_skb_cgroup_id(ctx.skb.skb), bpf_get_socket_uid(ctx.skb.skb)) };
+    (socket.netns, socket.flags) = (read_netns_at(address), read_proxy_flag_at(address));
+    // SAFETY: the verifier rewrites this into a checked load of the context.
+    socket.mark = unsafe { (*ctx.skb.skb).mark };
+    // SAFETY: `SocketInfo` has both addresses at a multiple of 8.
+    unsafe {
+        copy_words(source.as_ptr(), (&raw mut socket.local).cast(), 2);
+        copy_words(destination.as_ptr(), (&raw mut socket.remote).cast(), 2);
+    }
+    (socket.local_port, socket.remote_port) = (transport.source_port, transport.destination_port);
 }
 
 #[inline(always)]
@@ -306,7 +319,8 @@ impl Answer<'_> {
             };
         if !is_written {
             if self.question.asked_at != 0 {
-                client.socket = self.question.socket;
+                // SAFETY: a reference is valid and aligned.
+                unsafe { copy_socket(&self.question.socket, &raw mut client.socket) };
             }
             count_unread(client, budget);
         }
@@ -321,7 +335,7 @@ impl Answer<'_> {
         let is_copied = unsafe {
             ((*record).asked_at, (*record).answered_at, (*record).client) = (question.asked_at, at, id);
             ((*record).name_hash, (*record).label_hash) = (message.name_hash, message.label_hash);
-            (*record).socket = question.socket;
+            copy_socket(&question.socket, &raw mut (*record).socket);
             ((*record).id, (*record).code) = (message.id, message.code);
             (*record).flags = flags | question.flags | if message.family == 0 { 0 } else { try_flags::IPV6 };
             message.copy_name(ctx, &raw mut (*record).name)
@@ -427,6 +441,26 @@ fn count_unread(client: &mut DnsClient, budget: usize) -> Option<()> {
         atomic_add(DNS_UNREAD.get_ptr_mut(0)?, 1);
     }
     Some(())
+}
+
+/// # Safety
+/// `to` must be aligned and valid for writes.
+#[inline(always)]
+unsafe fn copy_socket(from: &SocketInfo, to: *mut SocketInfo) {
+    // SAFETY: the caller's promise. The structure is aligned to 8.
+    unsafe { copy_words(core::ptr::from_ref(from).cast(), to.cast(), size_of::<SocketInfo>() / 8) }
+}
+
+/// Copies word by word. An assignment would become a call of `memcpy`, with which Linux 6.1 exceeds its limit.
+///
+/// # Safety
+/// Both pointers must be aligned to 8, and valid for `count` words.
+#[inline(always)]
+unsafe fn copy_words(from: *const u64, to: *mut (), count: usize) {
+    for word in 0..count {
+        // SAFETY: the caller's promise.
+        unsafe { to.cast::<u64>().add(word).write_volatile(from.add(word).read()) };
+    }
 }
 
 /// Returns whether `time` is at most `limit` before `at`. It can also be later, if another CPU has just written it.

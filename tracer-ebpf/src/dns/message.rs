@@ -1,6 +1,7 @@
 //! Finds DNS messages in a packet, and reads their header and their question. It never reads an answer's records.
 
 use core::ffi::c_void;
+use core::mem::MaybeUninit;
 
 use aya_ebpf::EbpfContext;
 use aya_ebpf::helpers::generated::bpf_skb_load_bytes;
@@ -169,7 +170,13 @@ impl Message {
 #[inline(always)]
 fn hash_name(ctx: &SkBuffContext, at: u32) -> Option<(u64, u64, u32)> {
     let add = |hash: u64, byte: u8| (hash ^ u64::from(byte | 0x20)).wrapping_mul(HASH_PRIME);
-    let mut words = [0_u64; PIECE / 8];
+    // An initializer would become a call of `memset`. In a program with any call, Linux 6.1 tracks all numbers exactly,
+    // and exceeds its limit.
+    let mut words = MaybeUninit::<[u64; PIECE / 8]>::uninit();
+    for word in 0..PIECE / 8 {
+        // SAFETY: a word of `words`.
+        unsafe { words.as_mut_ptr().cast::<u64>().add(word).write_volatile(0) };
+    }
     let piece = words.as_mut_ptr().cast::<[u8; PIECE]>();
     // SAFETY: a byte of `words`. The read is volatile so that LLVM keeps the loops, which need less stack.
     let byte = |index: usize| unsafe { piece.cast::<u8>().add(index & (PIECE - 1)).read_volatile() };
@@ -191,7 +198,13 @@ fn hash_name(ctx: &SkBuffContext, at: u32) -> Option<(u64, u64, u32)> {
             return None;
         }
         match byte(index) {
-            0 => return Some((hash, label_hash, index as u32 + 1)),
+            0 => {
+                // The verifier forgets a value that is stored at an odd address. Otherwise, it would check the rest of
+                // the program once for each length.
+                // SAFETY: a byte of `words`.
+                unsafe { piece.cast::<u8>().add(1).write_volatile(index as u8) };
+                return Some((hash, label_hash, u32::from(byte(1)) + 1));
+            }
             other => hash = add(hash, other),
         }
     }

@@ -65,10 +65,12 @@ pub(super) fn is_in_cluster(name: &str) -> bool {
 /// name of its search. The kubelet's domains come first in the search path, and each is one label shorter.
 pub(super) fn is_next_in_cluster(name: &str, next: &str) -> bool {
     let stem = common_stem(name, next);
-    let domain = |name: &'_ str| name.get(stem.len() + 1..).map(str::to_owned);
-    let shorter = domain(name).and_then(|domain| Some(domain.split_once('.')?.1.to_owned()));
+    let [domain, next_domain] = [name, next].map(|name| name.get(stem.len() + 1..).unwrap_or_default());
+    let is_shorter = domain
+        .split_once('.')
+        .is_some_and(|(label, rest)| rest == next_domain && (label == "svc" || rest.starts_with("svc.")));
     let follows_last = !name.contains(".svc.") && cluster_stems(name).any(|own| begins_with(next, own));
-    stem == name || stem == next || follows_last || shorter.is_some() && shorter == domain(next)
+    stem == name || stem == next || follows_last || is_shorter
 }
 
 #[cfg(test)]
@@ -109,6 +111,7 @@ mod tests {
             assert!(!is_next_in_cluster(first, next), "{next}");
         }
         assert!(is_next_in_cluster("db.shop.shop.svc.corp", "db.shop.svc.corp"));
+        assert!(!is_next_in_cluster("db.blog.shop.svc.cluster.local", first));
         assert!(is_next_in_cluster("db.cluster.local", "db.ec2.internal"));
     }
 
