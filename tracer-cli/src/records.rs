@@ -29,7 +29,7 @@ pub use store::{RecordStore, StoreUrl};
 pub(crate) use journal_index::JournalIndex;
 pub(crate) use journal_text::find_empty_journals;
 pub(crate) use lookups::UnreadLookups;
-pub(crate) use merge::{ReportTraits, knows_gateway, shared_handshake};
+pub(crate) use merge::{ReportTraits, rank_gateway, shared_handshake};
 pub(crate) use open_reports::OpenReports;
 pub(crate) use recorded_gaps::RecordedGaps;
 pub(crate) use source_state::{SourceState, list_nodes};

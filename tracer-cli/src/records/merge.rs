@@ -151,13 +151,18 @@ pub(crate) struct ReportTraits<'r> {
     pub(crate) candidates: Vec<&'r str>,
     pub(crate) by_source: bool,
     pub(crate) has_failure: bool,
-    /// The result of `knows_gateway`.
-    pub(crate) has_path: bool,
+    /// The result of `rank_gateway`.
+    pub(crate) gateway_rank: u8,
 }
 
-/// Returns whether a record has what only the gateway's node knows of a failure: its path, or the backends that it missed.
-pub(crate) fn knows_gateway(class: &str, gateway: Option<&GatewayVisit>) -> bool {
-    gateway.is_some_and(|gateway| !gateway.path.is_empty() || class == "rejected" && !gateway.backends.is_empty())
+/// Ranks what a record knows of a failure at a gateway. Only the gateway's node knows the field that ends the calls, and
+/// the backends that they missed. The client's node may have the observed end of their path.
+pub(crate) fn rank_gateway(class: &str, gateway: Option<&GatewayVisit>) -> u8 {
+    match gateway {
+        Some(own) if own.ended_by.is_some() || class == "rejected" && !own.backends.is_empty() => 2,
+        Some(own) => u8::from(!own.path.is_empty()),
+        None => 0,
+    }
 }
 
 impl ReportTraits<'_> {
@@ -171,7 +176,7 @@ impl ReportTraits<'_> {
             let is_candidate = own.reason.is_some_and(|reason| other.candidates.contains(&reason));
             let explains_other = is_rejected && other.reason.is_none() && is_candidate;
             let has_failed = is_rejected && (own.by_source || own.has_failure);
-            (own.has_path, explains_other, has_failed, own.class != "undetermined", own.by_source)
+            (own.gateway_rank, explains_other, has_failed, own.class != "undetermined", own.by_source)
         };
         rank(self, other) > rank(other, self)
     }
@@ -185,7 +190,7 @@ impl<'r> From<&'r Record> for ReportTraits<'r> {
             candidates: record.candidates.iter().map(|candidate| &*candidate.reason).collect(),
             by_source: record.reporter == "source",
             has_failure: record.failure.is_some(),
-            has_path: knows_gateway(&record.class, record.gateway.as_deref()),
+            gateway_rank: rank_gateway(&record.class, record.gateway.as_deref()),
         }
     }
 }

@@ -229,7 +229,7 @@ impl SubjectFlows {
                 candidates,
                 by_source,
                 has_failure: key.has_failure,
-                has_path: series.has_path(),
+                gateway_rank: series.rank_gateway(),
             }
         };
         let destinations: HashMap<u64, u64> = of_side(false).collect();

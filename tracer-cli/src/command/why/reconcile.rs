@@ -165,7 +165,7 @@ fn has_candidate(problem: &ProblemKey, wanted: &str) -> bool {
 }
 
 /// Ranks two series with the same reason: the path through a gateway counts most, then a cause, then a patch.
-fn rank_details(series: &Series) -> (bool, bool, bool) {
+fn rank_details(series: &Series) -> (u8, bool, bool) {
     let has_patch = series.newest.failure.as_ref().is_some_and(|failure| failure.fix.is_some());
-    (series.has_path(), series.key.problem.cause.is_some(), has_patch)
+    (series.rank_gateway(), series.key.problem.cause.is_some(), has_patch)
 }

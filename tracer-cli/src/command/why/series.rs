@@ -5,7 +5,7 @@
 
 use super::call::{FlowOrder, ObservedCall};
 use crate::command::text::describe_response;
-use crate::records::{RecordEndpoint, describe_lookup, knows_gateway};
+use crate::records::{RecordEndpoint, describe_lookup, rank_gateway};
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -216,9 +216,8 @@ impl Series {
         is_open && !by_source && self.has_sidecar_client
     }
 
-    /// Returns whether the series has the path through a gateway, which only the gateway's node knows.
-    pub(super) fn has_path(&self) -> bool {
-        knows_gateway(&self.key.problem.class, self.newest.gateway.as_deref())
+    pub(super) fn rank_gateway(&self) -> u8 {
+        rank_gateway(&self.key.problem.class, self.newest.gateway.as_deref())
     }
 }
 
