@@ -121,6 +121,7 @@ macro_rules! declare_kinds {
         /// An object of any kind.
         #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
         #[serde(tag = "kind")]
+        #[expect(clippy::large_enum_variant, reason = "an object lives only until it is lowered to facts")]
         pub enum Object {
             $($kind($kind),)+
         }

@@ -3,6 +3,7 @@
 
 use super::FailureTracker;
 use super::case::Knowledge;
+use super::gateway::GatewayCall;
 use super::sign::{Sighting, Sign};
 use crate::flow::{FlowTable, SocketRole, SocketView};
 use crate::socket::{AnswerError, Direction, Payload, SocketChange, SocketEvent};
@@ -39,8 +40,7 @@ impl FailureTracker {
             };
             let is_prescribed = || {
                 let case = known.case(&seen, flows.first_payload(event.socket.cookie), event.at);
-                let mut outcomes =
-                    case.outcomes.iter().chain(case.gateway.iter().flat_map(|gateway| gateway.outcomes()));
+                let mut outcomes = case.outcomes.iter().chain(case.gateway.iter().flat_map(GatewayCall::outcomes));
                 outcomes.any(|outcome| outcome.path.proxy_answers == Some(head.status))
             };
             if may_be_preflight || is_prescribed() {

@@ -33,7 +33,7 @@ fn cluster() -> Cluster {
                 service.kind = ServiceKind::ExternalName("pay.example".into());
             }
             Fact::EndpointSlice(slice) if slice.service.as_deref() == Some("starting") => {
-                slice.endpoints[0].ready = false
+                slice.endpoints[0].ready = false;
             }
             _ => {}
         }
@@ -52,7 +52,7 @@ fn event(name: &str, result: LookupResult, server: &str) -> LookupEvent {
     let owner = SocketOwner { uid: 2000, ..SocketOwner::default() };
     let socket = Socket { cookie: Cookie(0), local: endpoint("10.244.1.40:4000"), remote: endpoint(server), owner };
     let (at, lookup) =
-        (Ktime(0) + Duration::from_secs(60), Lookup { name: name.into(), result, other_names: false, is_tcp: false });
+        (Ktime(0) + Duration::from_mins(1), Lookup { name: name.into(), result, other_names: false, is_tcp: false });
     LookupEvent { at, since: at, socket, lookup, count: 3, has_denial: result.is_denial() }
 }
 
@@ -82,7 +82,7 @@ fn judge(mut engine: Engine, event: LookupEvent, source: Option<&Cluster>) -> Op
 }
 
 fn verdict(record: &FlowRecord) -> String {
-    let reason = record.verdict.reason.map(|reason| reason.code());
+    let reason = record.verdict.reason.map(tracer_istio::verdict::Reason::code);
     reason.into_iter().chain(record.verdict.cause_codes()).collect::<Vec<_>>().join("/")
 }
 

@@ -155,7 +155,7 @@ impl NameSearch {
     pub(super) fn add(&mut self, next: NameTry, link: SearchLink) {
         match link {
             SearchLink::Repeat => {
-                (self.current.last, self.current.tries) = (next, self.current.tries.saturating_add(1))
+                (self.current.last, self.current.tries) = (next, self.current.tries.saturating_add(1));
             }
             SearchLink::Next => self.earlier.push(std::mem::replace(&mut self.current, SearchStep::new(next))),
         }

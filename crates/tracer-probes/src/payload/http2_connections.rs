@@ -292,7 +292,7 @@ mod tests {
     #[test]
     fn one_namespace_leaves_room_for_the_others() {
         let mut all = Http2Connections::default();
-        let bytes = [0; 30_000];
+        let bytes = vec![0; 30_000];
         for cookie in 0..2000 {
             all.read(Ktime(0), &socket(1, cookie), FramePiece { frame_left: 60_000, ..trailers(0, &bytes) });
         }

@@ -18,7 +18,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::json;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+
+use crate::clock;
 
 const GRPC: &str = "application/grpc";
 const EMPTY_MESSAGE: &[u8] = &[0; 5];
@@ -63,13 +64,13 @@ impl GrpcArgs {
         stream.set_nodelay(true)?;
         let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
         tokio::spawn(connection);
-        let (began, next) = (Instant::now(), Arc::new(AtomicU32::new(0)));
+        let (began, next) = (clock::now(), Arc::new(AtomicU32::new(0)));
         let mut streams = JoinSet::new();
         for _ in 0..self.streams {
             streams.spawn(Arc::clone(&self).call_in_turn(sender.clone(), began, Arc::clone(&next)));
         }
         let failed = streams.join_all().await.into_iter().sum::<Result<u32>>()?;
-        println!("{}", json!({ "failed": failed, "wall": began.elapsed() }));
+        println!("{}", json!({ "failed": failed, "wall": Duration::from_nanos(clock::now() - began) }));
         Ok(())
     }
 
@@ -77,7 +78,7 @@ impl GrpcArgs {
     async fn call_in_turn(
         self: Arc<Self>,
         mut sender: SendRequest<Full<Bytes>>,
-        began: Instant,
+        began: u64,
         next: Arc<AtomicU32>,
     ) -> Result<u32> {
         let (uri, mut failed) = (format!("http://{}/lab.Calls/Get", self.authority), 0);
@@ -87,8 +88,10 @@ impl GrpcArgs {
                 return Ok(failed);
             }
             if let Some(rate) = self.rate {
-                tokio::time::sleep_until(began + Duration::from_secs(1) * (number - number % self.streams) / rate)
-                    .await;
+                let due = Duration::from_secs(1) * (number - number % self.streams) / rate;
+                if let Some(early) = due.checked_sub(Duration::from_nanos(clock::now() - began)) {
+                    tokio::time::sleep(early).await;
+                }
             }
             let wanted = if number % 100 == 99 { "13" } else { "0" };
             let request = Request::post(&uri).header(CONTENT_TYPE, GRPC).header("te", "trailers");

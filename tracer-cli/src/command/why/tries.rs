@@ -52,7 +52,9 @@ pub(super) fn judge_tries(
         }
         first_times.entry(report.series).and_modify(|first| *first = report.time.min(*first)).or_insert(report.time);
     }
-    failed.values_mut().for_each(|reports| reports.sort_by_key(|report| report.time));
+    for reports in failed.values_mut() {
+        reports.sort_by_key(|report| report.time);
+    }
     for report in reports.iter_mut().filter(|report| !series[report.series].key.by_source) {
         let own = &series[report.series];
         report.route = report.route.or_else(|| routes.find(own));
@@ -83,7 +85,9 @@ fn remove_tries_of_gateways(series: &[Series], reports: &mut Vec<Report>) {
             by_gateway.entry(gateway.full_name()).or_default().push(*report);
         }
     }
-    by_gateway.values_mut().for_each(|reports| reports.sort_by_key(|report| report.time));
+    for reports in by_gateway.values_mut() {
+        reports.sort_by_key(|report| report.time);
+    }
     reports.retain(|report| {
         let own = &series[report.explained_by];
         let stands_for_it = |request: &Report| {
