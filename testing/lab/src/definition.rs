@@ -195,6 +195,8 @@ pub(crate) struct PodSpec {
     pub(crate) ztunnel: bool,
     /// Whether the pod uses the network of its node.
     pub(crate) host_network: bool,
+    /// Whether the pod has `hostUsers: false`.
+    pub(crate) has_own_users: bool,
     pub(crate) sysctls: Vec<Sysctl>,
 }
 
@@ -294,6 +296,7 @@ struct ObjectSpec {
     init_containers: Vec<Container>,
     security_context: SecurityContext,
     host_network: bool,
+    host_users: Option<bool>,
     #[serde(rename = "clusterIP")]
     cluster_ip: Option<String>,
     ports: Vec<ServicePort>,
@@ -388,6 +391,7 @@ impl ManifestDocument {
             ambient,
             ztunnel,
             host_network,
+            has_own_users: self.spec.host_users == Some(false),
             sysctls,
         }))
     }

@@ -15,14 +15,17 @@ use rustix::mount::{UnmountFlags, unmount};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde::{Deserialize, Serialize};
 
+use crate::user_namespace::UserNamespace;
+
 /// The folder in which `ip netns` keeps named network namespaces.
 pub(crate) const NETNS_FOLDER: &str = "/run/netns";
 
 /// A named network namespace, as `ip netns` creates it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(transparent)]
 pub(crate) struct Netns {
     name: String,
+    /// The user namespace that owns it, unless that is the machine's.
+    pub(crate) users: Option<UserNamespace>,
 }
 
 impl Netns {
@@ -31,7 +34,12 @@ impl Netns {
     pub(crate) fn create_all(names: &[String]) -> Result<Vec<Netns>> {
         let batch: Vec<_> = names.iter().map(|name| format!("netns add {name}")).collect();
         run_with_input(Command::new("ip").args(["-batch", "-"]), &batch).context("cannot create network namespaces")?;
-        Ok(names.iter().map(|name| Netns { name: name.clone() }).collect())
+        Ok(names.iter().map(|name| Netns { name: name.clone(), users: None }).collect())
+    }
+
+    /// Creates the namespace of a pod with `hostUsers: false`. The arguments are those of [`UserNamespace::create`].
+    pub(crate) fn create_with_users(folder: &Path, name: String, number: u32) -> Result<Netns> {
+        Ok(Netns { users: Some(UserNamespace::create(folder, &name, number)?), name })
     }
 
     pub(crate) fn name(&self) -> &str {

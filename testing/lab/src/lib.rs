@@ -18,6 +18,7 @@ mod pod;
 mod sidecar;
 mod mesh;
 pub mod apps;
+mod user_namespace;
 pub mod ztunnel;
 pub mod cluster;
 pub mod kubernetes;

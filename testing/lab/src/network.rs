@@ -50,9 +50,10 @@ impl Family {
     }
 
     /// Loads iptables rules. Each table is replaced in one transaction.
-    fn load_iptables(self, rules: &[String]) -> Result<()> {
+    fn load_iptables(self, netns: &Netns, rules: &[String]) -> Result<()> {
         let program = if self == Family::V4 { "iptables-restore" } else { "ip6tables-restore" };
-        run_with_input(&mut Command::new(program), rules)
+        let mut command = netns.users.as_ref().map_or_else(|| Command::new(program), |users| users.command(program));
+        run_with_input(&mut command, rules)
     }
 
     /// Returns the kernel settings of a node.
@@ -83,11 +84,18 @@ pub(crate) fn create_network(run: &Run, definition: &MeshDefinition) -> Result<(
     let family = if all_pods.iter().any(|pod| pod.ip.is_ipv6()) { Family::V6 } else { Family::V4 };
     let pods: Vec<&PodSpec> = all_pods.iter().filter(|pod| !pod.host_network).collect();
     let node_names = definition.cluster.nodes();
-    let mut names: Vec<_> = pods.iter().map(|pod| run.netns_name(&pod.name.dotted())).collect();
-    names.extend(node_names.iter().map(|node| run.netns_name(node)));
-    let mut namespaces = Netns::create_all(&names)?;
-    let nodes: NodeNamespaces =
-        node_names.into_iter().map(str::to_owned).zip(namespaces.split_off(pods.len())).collect();
+    let name_of = |pod: &PodSpec| run.netns_name(&pod.name.dotted());
+    let mut names: Vec<_> = node_names.iter().map(|node| run.netns_name(node)).collect();
+    names.extend(pods.iter().filter(|pod| !pod.has_own_users).map(|pod| name_of(pod)));
+    let mut created = Netns::create_all(&names)?.into_iter();
+    let nodes: NodeNamespaces = node_names.into_iter().map(str::to_owned).zip(&mut created).collect();
+    let namespaces = (0..).zip(&pods).map(|(number, pod)| {
+        if pod.has_own_users {
+            return Netns::create_with_users(run.folder(), name_of(pod), number);
+        }
+        created.next().context("a pod without a network namespace")
+    });
+    let namespaces: Vec<Netns> = namespaces.collect::<Result<_>>()?;
 
     for (number, (node, node_netns)) in nodes.iter().enumerate() {
         let node_ip = all_pods.iter().find(|pod| pod.host_network && pod.node == *node).map(|pod| pod.ip);
@@ -107,15 +115,16 @@ pub(crate) fn create_network(run: &Run, definition: &MeshDefinition) -> Result<(
                 fs::write(&path, value).with_context(|| format!("cannot write {path}"))?;
             }
             family.run_ip(&batch)?;
-            family.load_iptables(&address_rules(&definition.cluster.virtual_ips, &own_pods))?;
-            family.load_iptables(&netfilter_rules(&definition.routes))
+            family.load_iptables(node_netns, &address_rules(&definition.cluster.virtual_ips, &own_pods))?;
+            family.load_iptables(node_netns, &netfilter_rules(&definition.routes))
         })?;
     }
 
     thread::scope(|scope| {
         let pods = pods.iter().zip(&namespaces);
-        let setups: Vec<_> =
-            pods.map(|(pod, netns)| scope.spawn(move || netns.run_inside(|| configure_pod(family, pod)))).collect();
+        let setups: Vec<_> = pods
+            .map(|(pod, netns)| scope.spawn(move || netns.run_inside(|| configure_pod(family, pod, netns))))
+            .collect();
         setups.into_iter().try_for_each(|setup| setup.join().unwrap_or_else(|_| Err(anyhow!("panic"))))
     })?;
     let mut pod_namespaces = namespaces.into_iter();
@@ -205,7 +214,7 @@ fn netfilter_rules(routes: &BTreeMap<IpAddr, PodlessRoute>) -> Vec<String> {
 }
 
 /// Sets up addresses, routes, kernel settings and capture rules inside a pod.
-fn configure_pod(family: Family, pod: &PodSpec) -> Result<()> {
+fn configure_pod(family: Family, pod: &PodSpec, netns: &Netns) -> Result<()> {
     let is_ipv6 = family == Family::V6;
     family.run_ip(&[
         "link set lo up".to_owned(),
@@ -219,7 +228,7 @@ fn configure_pod(family: Family, pod: &PodSpec) -> Result<()> {
     }
     if pod.ambient {
         family.run_ip(&capture::ambient_routes())?;
-        return family.load_iptables(&capture::ambient_rules());
+        return family.load_iptables(netns, &capture::ambient_rules());
     }
     let Some(settings) = &pod.capture else { return Ok(()) };
     if is_ipv6 {
@@ -229,7 +238,7 @@ fn configure_pod(family: Family, pod: &PodSpec) -> Result<()> {
     if settings.is_tproxy {
         family.run_ip(&capture::tproxy_routes())?;
     }
-    family.load_iptables(&capture::sidecar_rules(settings, is_ipv6))
+    family.load_iptables(netns, &capture::sidecar_rules(settings, is_ipv6))
 }
 
 /// Returns the node's nat table. The table translates a Service's address to one of the Service's ready endpoints. If

@@ -23,6 +23,10 @@ pub enum Platform {
     Tproxy,
     /// Only IPv6 addresses
     Ipv6,
+    /// Pods with `hostUsers: false`, each in a user namespace of its own
+    UserNamespaces,
+    /// Both `user-namespaces` and `tproxy`
+    UserNamespacesTproxy,
 }
 
 /// The parsed files of a mesh.
@@ -44,6 +48,11 @@ impl Platform {
             Platform::TwoNodes => add_second_node(files)?,
             Platform::Tproxy => use_tproxy(files),
             Platform::Ipv6 => ipv6::rewrite(files),
+            Platform::UserNamespaces => use_own_users(files),
+            Platform::UserNamespacesTproxy => {
+                use_own_users(files);
+                use_tproxy(files);
+            }
         }
         Ok(())
     }
@@ -85,6 +94,13 @@ fn add_second_node(MeshFiles { objects, calls, .. }: &mut MeshFiles) -> Result<(
         objects.push(pod);
     }
     Ok(())
+}
+
+/// Kubernetes forbids `hostUsers: false` together with `hostNetwork`.
+fn use_own_users(files: &mut MeshFiles) {
+    for pod in files.objects.iter_mut().filter(|pod| pod["kind"] == "Pod" && pod["spec"]["hostNetwork"] != true) {
+        pod["spec"]["hostUsers"] = json!(false);
+    }
 }
 
 /// Changes the pods as Istio's injection template does for TPROXY, and the inbound listener as istiod does

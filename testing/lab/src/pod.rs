@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::isolation::{self, Netns};
 use crate::run::{RUNS_FOLDER, is_run_alive, list_folder};
+use crate::user_namespace;
 
 /// The name of a pod with its namespace, written as `namespace/pod`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -163,6 +164,9 @@ impl Pod {
         let mut command = Command::new(&self.program);
         command.arg("pod-exec").arg("--netns").arg(self.netns.path()).arg("--cgroup").arg(&self.cgroup);
         command.arg("--uid").arg(uid.to_string());
+        if let Some(users) = &self.netns.users {
+            command.arg("--userns").arg(users.path());
+        }
         command
     }
 }
@@ -203,6 +207,9 @@ pub struct PodExecArgs {
     netns: PathBuf,
     #[arg(long)]
     cgroup: PathBuf,
+    /// The user namespace in which the uid and the gid count [default: the machine's]
+    #[arg(long)]
+    userns: Option<PathBuf>,
     /// The uid of the program.
     #[arg(long, default_value_t = 0)]
     uid: u32,
@@ -226,6 +233,7 @@ impl PodExecArgs {
         // The program may be in a folder that only root may enter, such as /root. So open it while this process is
         // still root. If the new uid cannot execute the program by its path, the code below uses this descriptor.
         let opened = File::open(program);
+        self.userns.as_deref().map(user_namespace::enter).transpose()?;
         switch_user(self.uid, self.gid.unwrap_or(self.uid))
             .with_context(|| format!("cannot become uid {}", self.uid))?;
         if let Some(parent) = self.parent {

@@ -24,7 +24,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
-use crate::isolation;
+use crate::{isolation, user_namespace};
 
 /// The folder with the files of all runs: sockets, certificates, configurations and logs.
 pub(crate) const RUNS_FOLDER: &str = "/run/tracer-lab";
@@ -290,6 +290,7 @@ fn remove_run(run: &str) -> Result<RemovedRun> {
         }
     }
     let folder = Path::new(RUNS_FOLDER).join(run);
+    user_namespace::remove_all(&folder);
     match fs::remove_dir_all(&folder) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(error).with_context(|| format!("cannot remove {}", folder.display()))

@@ -131,8 +131,8 @@ impl Envoy {
         let bootstrap = proxies.bootstrap(name, &certificates, &admin)?;
         fs::write(&config, bootstrap).with_context(|| format!("cannot write {}", config.display()))?;
         // Envoy creates its admin socket in this folder.
-        chown(&pod.folder, Some(PROXY_UID), Some(PROXY_UID))
-            .with_context(|| format!("cannot change the owner of {name}'s folder"))?;
+        let owner = Some(PROXY_UID + pod.netns.users.as_ref().map_or(0, |users| users.first_id));
+        chown(&pod.folder, owner, owner).with_context(|| format!("cannot change the owner of {name}'s folder"))?;
         let output = File::create(&log).with_context(|| format!("cannot create {}", log.display()))?;
         let mut command = if settings.is_tproxy {
             // Such a proxy runs as root, as applications may. So it gets a cgroup of its own, like a real container.
