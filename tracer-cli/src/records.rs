@@ -32,7 +32,7 @@ pub(crate) use lookups::UnreadLookups;
 pub(crate) use merge::{ReportTraits, rank_gateway, shared_handshake};
 pub(crate) use open_reports::OpenReports;
 pub(crate) use recorded_gaps::RecordedGaps;
-pub(crate) use source_state::{SourceState, list_nodes};
+pub(crate) use source_state::{SourceState, blind_gap, list_nodes};
 pub(crate) use tape_stream::open_tapes;
 pub(crate) use time_spans::{TimeQuestion, TimeRange};
 pub(crate) use unreadable_gateways::UnreadableGateways;

@@ -1,13 +1,15 @@
 //! `mesh-tracer check`: shows which of the requirements for tracing are met on this node, and how to meet the others.
 
+use crate::own_pods::OwnPods;
 use anstyle::{AnsiColor, Style};
 use std::fmt::Display;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use tracer_istio::mesh::facts::{Delta, Fact, PodUid};
+use tracer_istio::gap::GapKind;
+use tracer_istio::mesh::facts::{Delta, Fact};
 use tracer_objects::{Facts, IstioInstallation, read_facts};
-use tracer_probes::{FieldStatus, HookState, NodeCgroups, ProbeConfig, ProbeError, Probes};
+use tracer_probes::{FieldStatus, HookState, MountCoverage, NodeCgroups, ProbeConfig, ProbeError, Probes};
 use tracer_program::exit::{CommandAnswer, CommandError, keep_result};
 use tracer_system::process;
 
@@ -45,7 +47,7 @@ enum RequirementState {
     Degraded {
         fix: String,
     },
-    /// The requirement is not met, and tracing cannot start.
+    /// The requirement is not met, and the daemon cannot start or become ready.
     Unmet {
         fix: String,
     },
@@ -82,10 +84,12 @@ fn check_all(options: &CheckOptions) -> Vec<Requirement> {
     let CheckOptions { cgroup2, node, facts } = options;
     let hooks = check_hooks(cgroup2.clone());
     let kernel = check_kernel(&process::kernel_release(), &hooks);
-    let mut all = vec![kernel, check_btf(Path::new(BTF)), check_cgroup2(cgroup2.as_deref())];
+    let mut pods = OwnPods::new(node.as_str().into());
+    let facts = check_facts(facts, &mut pods, cgroup2.as_deref());
+    let mut all = vec![kernel, check_btf(Path::new(BTF)), check_cgroup2(cgroup2.as_deref(), &pods)];
     all.extend(check_capabilities(&fs::read_to_string("/proc/self/status").unwrap_or_default()));
     all.extend(hooks);
-    all.extend(check_facts(facts, node, cgroup2.as_deref()));
+    all.extend(facts);
     all
 }
 
@@ -112,7 +116,10 @@ fn check_btf(path: &Path) -> Requirement {
     }
 }
 
-fn check_cgroup2(path: Option<&Path>) -> Requirement {
+fn check_cgroup2(path: Option<&Path>, pods: &OwnPods) -> Requirement {
+    if let MountCoverage::Blind(problem) = MountCoverage::find(path, &pods.expected()) {
+        return requirement("cgroup2", RequirementState::Unmet { fix: GapKind::Cgroup.remedy().to_owned() }, problem);
+    }
     if let Some(path) = path {
         // Accept the user's path here. If it is not a cgroup2 mount, `check_hooks` reports the error.
         return requirement("cgroup2", RequirementState::Met, path.display());
@@ -200,13 +207,19 @@ fn describe_load_error(error: &ProbeError) -> Requirement {
     requirement("hooks", RequirementState::Unmet { fix: fix.to_owned() }, details)
 }
 
-fn check_facts(paths: &[PathBuf], node: &str, cgroup2: Option<&Path>) -> [Requirement; 2] {
+/// Also adds the facts to `own`.
+fn check_facts(paths: &[PathBuf], own: &mut OwnPods, cgroup2: Option<&Path>) -> [Requirement; 2] {
     let unknown_scope = || requirement("scope", RequirementState::Skipped, "depends on the facts");
     if paths.is_empty() {
         return [requirement("facts", RequirementState::Skipped, "none given (--facts FILE)"), unknown_scope()];
     }
     match read_facts(paths, &IstioInstallation::default()) {
-        Ok(facts) => [check_objects(&facts), check_scope(&facts.deltas, node, cgroup2)],
+        Ok(facts) => {
+            for delta in &facts.deltas {
+                own.apply(delta);
+            }
+            [check_objects(&facts), check_scope(&facts.deltas, own, cgroup2)]
+        }
         Err(error) => {
             let state = RequirementState::Unmet { fix: "correct the file".to_owned() };
             [requirement("facts", state, error), unknown_scope()]
@@ -227,13 +240,9 @@ fn check_objects(Facts { deltas, skipped, .. }: &Facts) -> Requirement {
 }
 
 /// Checks which connections `run` would trace on this node with these facts.
-fn check_scope(facts: &[Delta], node: &str, cgroup2: Option<&Path>) -> Requirement {
-    let own_uid = |fact: &Fact| match fact {
-        Fact::Pod(pod) if *pod.node == *node => Some(pod.uid),
-        _ => None,
-    };
-    let uids: Vec<_> = facts.iter().filter_map(Delta::fact).filter_map(own_uid).collect();
-    if NodeCgroups::find(cgroup2, |uid| uids.contains(&PodUid::from(uid))).is_some() {
+fn check_scope(facts: &[Delta], own: &OwnPods, cgroup2: Option<&Path>) -> Requirement {
+    let node = own.node().as_str();
+    if NodeCgroups::find(cgroup2, |uid| own.has_uid(uid)).is_some() {
         let details = format_args!("connections from and to the pods of node {node}, by their cgroups");
         return requirement("scope", RequirementState::Met, details);
     }

@@ -183,6 +183,8 @@ impl Sock {
     /// Reads the socket's owner: user, mark, network namespace, cgroup and flags. All values come from the socket, and not
     /// from the current process. So they are also right in softirq context, where the current process may be unrelated
     /// to the socket.
+    ///
+    /// The user and the group are those that the capture rules see (trap 28).
     #[inline(always)]
     pub fn read_owner(self, socket: &mut SocketInfo) {
         socket.uid = read_field(self.0, &SOCK__UID);
@@ -191,7 +193,19 @@ impl Sock {
         socket.cgroup = self.cgroup().map_or(0, Cgroup::id);
         let option = read_at_address::<u8>(self.address(), &TRANSPARENT_BYTE).unwrap_or(0);
         let transparent = if u32::from(option) & TRANSPARENT_MASK.load() == 0 { 0 } else { socket_flags::TRANSPARENT };
-        socket.flags = transparent | if self.gid() == PROXY_GID { socket_flags::PROXY_GROUP } else { 0 };
+        let mut gid = self.gid();
+        if let Some(users) = self.own_user_namespace() {
+            socket.uid = map_id(users, &USER_NS__UID_EXTENTS, &USER_NS__UID_COUNT, socket.uid);
+            gid = map_id(users, &USER_NS__GID_EXTENTS, &USER_NS__GID_COUNT, gid);
+        }
+        socket.flags = transparent | if gid == PROXY_GID { socket_flags::PROXY_GROUP } else { 0 };
+    }
+
+    /// Returns the `struct user_namespace` that owns the socket's network namespace, unless it is the machine's own.
+    #[inline(always)]
+    fn own_user_namespace(self) -> Option<*const c_void> {
+        let users = read_pointer(read_pointer(self.0, &SOCK__NET)?, &NET__USER_NS)?;
+        (read_field::<i32>(users, &USER_NS__LEVEL) != 0).then_some(users)
     }
 
     /// Returns the group that iptables compares with `--gid-owner`. Returns 0 for a socket without a file, such as a
@@ -405,6 +419,30 @@ pub fn read_proxy_flag_at(address: u64) -> u32 {
     let credentials = file.and_then(|file| read_at_address(file, &FILE__CRED));
     let group = credentials.and_then(|credentials| read_at_address(credentials, &CRED__FSGID));
     if group == Some(PROXY_GID) { socket_flags::PROXY_GROUP } else { 0 }
+}
+
+/// Converts the kernel's ID of a user or group to the ID in a user namespace, as the kernel's `from_kuid_munged` does.
+/// `extents` and `count` are the fields of a `struct uid_gid_map`. A map with more than five ranges is stored elsewhere,
+/// and leaves the ID unchanged.
+#[inline(always)]
+fn map_id(users: *const c_void, extents: &Global<u32>, count: &Global<u32>, id: u32) -> u32 {
+    const MAX_EXTENTS: usize = 5;
+    const OVERFLOW_ID: u32 = 65_534;
+    let extents = extents.load();
+    if extents == ABSENT || read_field::<u32>(users, count) as usize > MAX_EXTENTS {
+        return id;
+    }
+    // A `struct uid_gid_extent` has three words: the first ID inside, the first ID in the kernel, and the count. An unused
+    // one has the count 0.
+    // SAFETY: as in `read_pointer`.
+    let word = |at: usize| unsafe { read_volatile(users.byte_add(extents as usize + 4 * at).cast::<u32>()) };
+    for extent in 0..MAX_EXTENTS {
+        let position = id.wrapping_sub(word(3 * extent + 1));
+        if position < word(3 * extent + 2) {
+            return word(3 * extent).wrapping_add(position);
+        }
+    }
+    OVERFLOW_ID
 }
 
 /// Reads a field of the structure at `address`. This needs a helper, because the verifier sees a plain number instead

@@ -45,15 +45,22 @@ mod tracepoints;
 mod waits;
 
 use aya_ebpf::Global;
+use aya_ebpf::macros::map;
+use aya_ebpf::maps::Array;
 
 /// If this is 1, every program returns at once, and the verifier removes the rest of the program's code. Benchmarks use
 /// this to measure what an empty program costs.
 #[unsafe(no_mangle)]
 static IDLE: Global<u32> = Global::new(0);
 
+/// 1 from the moment at which all hooks are attached until the first one is detached. With only some of the hooks, the
+/// probes would see a request and miss its answer (trap 27).
+#[map]
+static ACTIVE: Array<u32> = Array::with_max_entries(1, 0);
+
 #[inline(always)]
 fn is_idle() -> bool {
-    IDLE.load() != 0
+    IDLE.load() != 0 || ACTIVE.get(0).is_none_or(|active| *active == 0)
 }
 
 /// The license must be GPL-compatible. Otherwise, the kernel would not let the programs call helper functions such as

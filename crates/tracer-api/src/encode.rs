@@ -557,6 +557,7 @@ impl PublicCode for EvidenceKind {
             Self::ServiceTranslated => "service-translated",
             Self::NoSuccess => "no-success",
             Self::Masqueraded => "masqueraded",
+            Self::Blind => "blind",
             Self::NetworkPolicy => "network-policy",
         }
     }

@@ -42,6 +42,9 @@ pub struct InventoryHeader {
     pub until: Timestamp,
     /// The number of connections that are missing because the inventory was full.
     pub evicted: u64,
+    /// Whether the daemon's cgroup mount lacked pods of its node at the time `until`. Absent if it did not.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub blind: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -142,7 +145,7 @@ impl InventoryLine {
 
 impl InventoryHeader {
     pub fn new(node: Name, since: Timestamp, until: Timestamp, evicted: u64) -> Self {
-        Self { version: VERSION.into(), node, since, until, evicted }
+        Self { version: VERSION.into(), node, since, until, evicted, blind: false }
     }
 }
 

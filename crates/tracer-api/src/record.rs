@@ -440,6 +440,11 @@ impl Record {
         self.scope == "lookup"
     }
 
+    /// Returns whether the daemon's cgroup mount lacked pods of its node when it wrote this record.
+    pub fn is_blind(&self) -> bool {
+        self.evidence.iter().any(|line| line.kind == "blind")
+    }
+
     /// Returns whether the flow or the request failed, or may have failed. A flow whose candidates all work has not.
     pub fn has_problem(&self) -> bool {
         // A pool or a check of the port opens connections and never uses them.

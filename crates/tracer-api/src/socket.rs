@@ -130,6 +130,9 @@ pub struct Status {
     pub ready: bool,
     /// The parts of the daemon that are not ready yet, such as the facts.
     pub waiting_for: Vec<String>,
+    /// Which pods the cgroup mount lacks. Absent while it holds all pods of the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cgroup_problem: Option<String>,
     /// The state of each hook.
     pub hooks: Vec<Hook>,
     /// The counts of each kind of kernel events.

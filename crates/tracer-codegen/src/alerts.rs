@@ -50,6 +50,15 @@ pub(crate) fn alert_rules() -> impl Iterator<Item = AlertRule> {
             anchor: "alerts",
         },
         AlertRule {
+            name: "MeshTracerBlind",
+            meaning: "the cgroup mount of a daemon lacks pods of its node, so their failed requests are not seen (see `mesh-tracer status`)",
+            expression: "max by (instance) (meshtracer_cgroup_blind) == 1".into(),
+            duration: "5m",
+            severity: "warning",
+            summary: "{{ $labels.instance }}".into(),
+            anchor: "alerts",
+        },
+        AlertRule {
             name: "MeshTracerProbeDetached",
             meaning: "a probe of a node is off (`mesh-tracer check` prints the reason and the fix)",
             expression: "min by (instance, probe) (meshtracer_probe_attached) == 0".into(),

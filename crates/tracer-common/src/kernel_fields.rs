@@ -18,6 +18,7 @@ const REQUIRED: Option<&str> = None;
 const NO_CGROUP: Option<&str> = Some("the pod that owns a socket in the host's network namespace");
 const NO_ANCESTORS: Option<&str> = Some("the first connections of a pod whose address is not reported yet");
 const NO_GROUP: Option<&str> = Some("which sockets belong to a sidecar in the interception mode TPROXY");
+const NO_USERNS: Option<&str> = Some("the users and groups of a pod with `hostUsers: false`");
 const NO_ICMP: Option<&str> =
     Some("the ICMP error of a failed connect, in applications that read SO_ERROR before closing the socket");
 const NO_OPEN_SOCKETS: Option<&str> = Some("sockets that were open before the daemon started");
@@ -50,6 +51,12 @@ macro_rules! with_kernel_fields {
             SOCK__ERROR_QUEUE_HEAD: "sock", "sk_error_queue", NO_ICMP;
             SOCK__ERROR_QUEUE: "sock", "sk_error_queue.prev", NO_ICMP;
             NET__INUM: "net", "ns.inum", REQUIRED;
+            NET__USER_NS: "net", "user_ns", NO_USERNS;
+            USER_NS__LEVEL: "user_namespace", "level", NO_USERNS;
+            USER_NS__UID_EXTENTS: "user_namespace", "uid_map.extent", NO_USERNS;
+            USER_NS__UID_COUNT: "user_namespace", "uid_map.nr_extents", NO_USERNS;
+            USER_NS__GID_EXTENTS: "user_namespace", "gid_map.extent", NO_USERNS;
+            USER_NS__GID_COUNT: "user_namespace", "gid_map.nr_extents", NO_USERNS;
             CGROUP__KN: "cgroup", "kn", NO_CGROUP;
             KERNFS_NODE__ID: "kernfs_node", "id", NO_CGROUP;
             CGROUP__PARENT: "cgroup", "self.parent", NO_ANCESTORS;

@@ -7,6 +7,7 @@ mod end_component;
 mod gateway;
 mod init_container;
 mod late_facts;
+mod partial_view;
 mod predictor;
 mod report;
 mod responder;
@@ -41,7 +42,7 @@ use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::net::{HBONE_PORT, Ktime};
 use tracer_istio::verdict::naming::{self, require_known_endpoints};
 use tracer_istio::verdict::{Basis, Cause, Class, Reason, Verdict};
-use tracer_istio::walk::outcome::{Caveat, Outcome};
+use tracer_istio::walk::outcome::{Caveat, HopBytes, Outcome};
 use translation::{Translation, Translations};
 
 #[derive(Clone, Copy, Debug)]
@@ -100,6 +101,11 @@ impl Classifier {
         self.cache.refresh(index, at);
     }
 
+    /// Changes [`ClassifierConfig::first_bytes`].
+    pub fn set_first_bytes(&mut self, first_bytes: bool) {
+        self.config.first_bytes = first_bytes;
+    }
+
     /// Returns a classifier with the same settings and an empty cache, for use with other facts.
     #[must_use]
     pub fn with_empty_cache(&self) -> Self {
@@ -147,7 +153,9 @@ impl Classifier {
             return Decision::Report(Box::new(analysis.classification(&remaining)));
         }
         let can_stall = |candidate: &CandidateOutcome<'_>| candidate.reason() == Reason::ServerFirstStall;
-        let stalled_at = established_at + self.config.stall_deadline;
+        // After a loss of events, only the byte counts of the close prove the silence.
+        let until_close = if flow.events_lost > 0 { silence::MAX_GREETING_WAIT } else { Duration::ZERO };
+        let stalled_at = established_at + self.config.stall_deadline.max(until_close);
         if is_silent(flow) && self.config.first_bytes && now < stalled_at && remaining.iter().any(can_stall) {
             return Decision::Wait(Some(stalled_at));
         }
@@ -296,6 +304,11 @@ impl FlowAnalysis<'_, '_> {
     /// Returns the candidates that no evidence rules out.
     fn remaining(&self) -> Candidates<'_> {
         let outcomes = self.outcomes.iter().flat_map(|outcomes| outcomes.iter());
+        // A proxy begins its TLS without waiting for its client, so a silent connection between the pods has none.
+        let is_hop_silent = self.flow.root.client.is_none() && self.evidence.contains(&Evidence::Silent);
+        let begins_tls =
+            |outcome: &Outcome| outcome.path.hop.as_ref().is_some_and(|hop| hop.begins != HopBytes::AsSent);
+        let outcomes = outcomes.filter(|outcome| !(is_hop_silent && begins_tls(outcome)));
         let candidates = outcomes.flat_map(|outcome| self.hints.candidates(outcome));
         candidates
             .filter(|candidate| !self.evidence.iter().any(|piece| rule_out::rules_out(piece, candidate)))

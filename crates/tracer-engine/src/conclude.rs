@@ -63,6 +63,8 @@ const STEPS: &[(Step, &[Occasion])] = {
         (OnFlow(judge_silence), &[Due, Drain]),
         (OnFlow(judge_first_request), &[Due, Drain]),
         (OnFlow(rule_out_failed_connects), &[Due, Drain]),
+        // The tunnel of a `TunnelDenial` was seen from its start, and stays open whatever became of its call.
+        (OnFlow(doubt_partial_view), &[Due, Drain]),
         // These three judge the connect between the pods. For a `TunnelDenial`, it has worked, and only the client's
         // node sees the port that a policy applies to.
         (
@@ -89,6 +91,7 @@ struct Pass<'e> {
     policies: &'e mut PolicyJudge,
     reads_payload: bool,
     reads_dns: bool,
+    is_blind: bool,
     occasion: Occasion,
     now: Ktime,
     /// The number of look-ups that had missed a fact when the pass began.
@@ -163,6 +166,7 @@ impl Engine {
             policies: &mut self.policies,
             reads_payload: self.reads_payload,
             reads_dns: self.reads_dns,
+            is_blind: self.is_blind,
             occasion,
             now,
             lacks_facts: false,
@@ -342,8 +346,18 @@ fn rule_out_failed_connects(
     Continue(())
 }
 
-/// Adds the likely reason to an undetermined verdict, if the probes read no payload.
+fn doubt_partial_view(pass: &mut Pass<'_>, flow: &FlowView<'_>, result: &mut Classification) -> ControlFlow<Next> {
+    result.doubt_partial_view(flow, pass.occasion == Occasion::Drain);
+    Continue(())
+}
+
+/// Adds the likely reason to an undetermined verdict, if the probes read no payload. If they miss some pods, every
+/// record shows this, because a journal has no other place for it.
 fn explain_unread_payload(pass: &mut Pass<'_>, record: &mut FlowRecord) {
+    if pass.is_blind {
+        let text = "the daemon's cgroup mount lacks pods of this node, so it may have missed the payload".into();
+        record.evidence.push(EvidenceLine { kind: EvidenceKind::Blind, leg: LegKind::App, text });
+    }
     if !pass.reads_payload && record.verdict.class == Class::Undetermined {
         let text = "this node reads no first bytes; `mesh-tracer status` shows why".into();
         record.evidence.push(EvidenceLine { kind: EvidenceKind::Unconfirmed, leg: LegKind::App, text });

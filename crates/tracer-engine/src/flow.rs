@@ -9,6 +9,7 @@ mod leg;
 mod reported;
 mod role;
 mod sharded_map;
+mod shifted_user;
 mod socket_view;
 mod tproxy;
 mod tunnels;
@@ -16,9 +17,9 @@ mod tunnels;
 pub use drops::{ConnectionDrops, DropReasons};
 pub use leg::{ConnectFailure, FirstBytes, FlowView, Leg, LegKey, LegSocket, Side, SocketClosed};
 pub use reported::{EndReason, EndedFlow, ReportedVerdict};
-pub(crate) use role::pod_ip;
 pub use role::{
-    PROXY_ID, ProxyLookalike, ProxySettings, SocketRole, is_inbound_passthrough, is_nodes_own_client, is_sidecar_to_app,
+    PROXY_ID, ProxyLookalike, ProxySettings, SocketRole, is_inbound_passthrough, is_nodes_own_client,
+    is_sidecar_to_app, pod_ip,
 };
 pub use socket_view::SocketView;
 use tunnels::AttemptEnd;
@@ -203,6 +204,11 @@ impl FlowTable {
             None if is_gone => None,
             None => self.add_socket(event, predictor),
         }
+    }
+
+    /// Returns whether the table has had an event of this socket, and waits for its end.
+    pub fn has_socket(&self, cookie: Cookie) -> bool {
+        self.sockets.get(&cookie).is_some()
     }
 
     /// Returns whether a proxy on this node has accepted a connection for the pod with this address.

@@ -66,6 +66,8 @@ pub struct Engine {
     reads_payload: bool,
     /// The value of [`EngineConfig::dns`].
     reads_dns: bool,
+    /// The value of the latest [`Input::Blind`].
+    is_blind: bool,
     /// The engine's current time: the latest timestamp among its inputs. Timestamps of facts do not count, because a
     /// fact can arrive before kernel events that are older than the fact.
     now: Ktime,
@@ -101,6 +103,9 @@ pub enum Input {
         at: Ktime,
         count: u64,
     },
+    /// Whether the cgroup to which the probes are attached lacks pods of this node from now on. The probes see no payload
+    /// of such a pod.
+    Blind(bool),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -210,6 +215,7 @@ impl Engine {
             policies: PolicyJudge::default(),
             reads_payload: first_bytes,
             reads_dns: dns,
+            is_blind: false,
             now: Ktime::default(),
             expired: Ktime::default(),
         }
@@ -231,6 +237,7 @@ impl Engine {
                 // them.
                 self.advance(event.at, emit);
                 self.flows.recognize_tproxy(&mut event, &mut self.classifier.predictor(&self.index));
+                self.flows.recognize_shifted_user(&mut event, &mut self.classifier.predictor(&self.index));
                 self.apply_socket_event(&event, emit);
             }
             Input::Dropped(dropped) => {
@@ -264,6 +271,10 @@ impl Engine {
                 self.advance(at, emit);
                 self.flows.add_lost_events(count);
             }
+            Input::Blind(is_blind) => {
+                self.is_blind = is_blind;
+                self.classifier.set_first_bytes(self.reads_payload && !is_blind);
+            }
         }
     }
 
@@ -288,6 +299,11 @@ impl Engine {
     /// Returns the facts, for example for an answer of `explain`.
     pub fn index(&self) -> &Index {
         &self.index
+    }
+
+    /// Returns whether the engine has had an event of this socket, and waits for its end.
+    pub fn has_socket(&self, socket: &Socket) -> bool {
+        self.flows.has_socket(socket.cookie)
     }
 
     /// Returns the recent connections that worked although NetworkPolicies deny them.

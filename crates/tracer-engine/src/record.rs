@@ -396,6 +396,8 @@ pub enum EvidenceKind {
     Masqueraded,
     /// NetworkPolicies deny a connection of this flow.
     NetworkPolicy,
+    /// The daemon's cgroup mount lacked pods of its node.
+    Blind,
 }
 
 /// The number of packets of a flow that the kernel dropped for one reason.

@@ -76,7 +76,7 @@ impl Socket {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SocketOwner {
     pub netns: NetNs,
-    /// `sk->sk_uid`
+    /// `sk->sk_uid`, as the user namespace of the socket's pod numbers it.
     pub uid: u32,
     /// Thread that called connect(2); 0 for accepted and adopted sockets.
     pub tid: u32,

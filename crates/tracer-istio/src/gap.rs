@@ -59,6 +59,7 @@ gap_kinds! {
     NeverSeen = "never-seen": NotSeen "No connection of the subject was seen." "choose a time in which it has traffic";
     NotReady = "not-ready": NotSeen "A daemon has not started to trace." "wait until `mesh-tracer status` passes";
     HookOff = "hook-off": NotSeen "A probe is not attached, or the kernel skipped it." "see `mesh-tracer status`";
+    Cgroup = "cgroup": NotSeen "A daemon's cgroup mount lacks pods of its node." "mount the node's whole cgroup2, and pass its path with --cgroup";
     FirstBytes = "first-bytes": NotSeen "A daemon reads no payload." "run it without `--first-bytes off`";
     LaterRequests = "later-requests": NotSeen "A daemon saw only the first request of each connection." "upgrade it, and pass FILE.failures with its journal";
     ApplicationTls = "application-tls": NotSeen "Answers are inside the application's own TLS." "see the application's log";

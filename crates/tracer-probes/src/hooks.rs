@@ -40,11 +40,7 @@ pub(super) enum AttachPoint {
     Cgroup(CgroupSkbAttachType),
 }
 
-/// All hooks, in the order in which they are attached.
-///
-/// `SET_STATE` reports new sockets. The hooks that add details to these sockets are attached before `SET_STATE`, so
-/// that no detail is missing. `KFREE_SKB` reports dropped SYNs, and is attached after `SET_STATE`. In the opposite
-/// order, the probes could report the drop of a SYN but miss the connect that sent it.
+/// All hooks. Their programs do nothing until the last one is attached, so the order does not matter.
 pub(super) const HOOKS: [Hook; 15] = [
     DESTROY_SOCK,
     RECEIVE_RESET,

@@ -3,6 +3,7 @@
 //! No other crate depends on aya, on the kernel's BTF or on the wire format of the events.
 
 mod btf;
+mod cgroup_mount;
 mod cgroups;
 mod conntrack;
 pub mod decode;
@@ -28,6 +29,7 @@ use tracer_istio::net::Ktime;
 use tracer_system::clock;
 use tracer_system::memory;
 
+pub use cgroup_mount::{BlindMount, ExpectedPods, MountCoverage};
 use cgroups::CgroupOwners;
 pub use conntrack::ConntrackWatch;
 use decode::Decoder;

@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
 
-use aya::maps::{Map, PerCpuArray, RingBuf};
+use aya::maps::{Array, Map, MapData, PerCpuArray, RingBuf};
 use aya::programs::iter::Iter;
 use aya::programs::{
     BtfTracePoint, CgroupAttachMode, CgroupSkb, CgroupSkbAttachType, Program, ProgramError, RawTracePoint,
@@ -68,6 +68,8 @@ pub(super) struct KernelLayout {
 pub(super) struct HookSet {
     /// `None` after `detach`.
     object: Option<Ebpf>,
+    /// The probes' map `ACTIVE`, which starts and stops all programs at the same moment.
+    active: Array<MapData, u32>,
     statuses: Vec<HookStatus>,
 }
 
@@ -160,6 +162,7 @@ impl HookSet {
         let maps = take_ring_maps(&mut object)?;
         let drops = DropMaps { pairs: take_map(&mut object, "DROPS")?, reasons: take_map(&mut object, "REASONS")? };
         let dns = take_dns_maps(&mut object)?;
+        let mut active: Array<MapData, u32> = take_map(&mut object, "ACTIVE")?;
         // Set the scope before anything is attached, so that nothing outside of it is ever reported.
         let cgroups = Some(take_map(&mut object, "CGROUPS")?).filter(|_| layout.has_cgroup_fields());
         let scope = TraceScope::open(take_map(&mut object, "SCOPE")?, cgroups, config)
@@ -194,7 +197,15 @@ impl HookSet {
             };
             statuses.push(hook.status(state)?);
         }
-        Ok(LoadedProbes { hooks: Self { object: Some(object), statuses }, maps, drops, dns, scope, open_sockets })
+        active.set(0, 1, 0).map_err(|error| ProbeError::failed("start the probes")(error.to_string()))?;
+        Ok(LoadedProbes {
+            hooks: Self { object: Some(object), active, statuses },
+            maps,
+            drops,
+            dns,
+            scope,
+            open_sockets,
+        })
     }
 
     /// Scans one slice of the tracked sockets and returns how many were gone. Returns `None` if there is no such slice
@@ -244,6 +255,9 @@ impl HookSet {
     }
 
     pub(super) fn detach(&mut self) {
+        if let Err(error) = self.active.set(0, 0, 0) {
+            tracing::warn!("cannot stop all probes at once: {error}; the last flows may lack events");
+        }
         self.update_run_stats();
         self.object = None;
     }

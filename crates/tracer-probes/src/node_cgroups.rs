@@ -49,6 +49,16 @@ impl NodeCgroups {
     }
 }
 
+/// Returns whether `root` is a `kubepods`, or has one below it. A mount point hides the name of its cgroup, but a
+/// `kubepods` always has a child for the pods without requests and limits.
+pub(super) fn holds_kubepods(root: &Path) -> bool {
+    let mut found = Vec::new();
+    find_kubepods(root, cgroups::MAX_DEPTH, &mut found);
+    let is_best_effort = |name: &str| name == "besteffort" || name.ends_with("kubepods-besteffort.slice");
+    let mut children = fs::read_dir(root).into_iter().flatten().flatten();
+    !found.is_empty() || children.any(|child| is_best_effort(&child.file_name().to_string_lossy()))
+}
+
 /// Finds the outermost `kubepods`. A cluster that runs inside a pod counts as that pod.
 fn find_kubepods(folder: &Path, depth: usize, found: &mut Vec<PathBuf>) {
     let Ok(entries) = fs::read_dir(folder) else { return };

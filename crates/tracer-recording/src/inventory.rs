@@ -46,6 +46,8 @@ pub struct Inventory {
     since: Timestamp,
     evicted: u64,
     last_evicted: Timestamp,
+    /// Whether the daemon's cgroup mount lacks pods of its node now.
+    is_blind: bool,
 }
 
 /// An inventory that several threads use. In the daemon, the engine adds connections, and the socket and
@@ -122,6 +124,7 @@ impl Inventory {
             since,
             evicted: 0,
             last_evicted: Timestamp::MIN,
+            is_blind: false,
         }
     }
 
@@ -130,6 +133,11 @@ impl Inventory {
     pub fn resume(&mut self, since: Timestamp, evicted: u64, until: Timestamp) {
         self.since = self.since.min(since);
         self.count_evicted(evicted, until);
+    }
+
+    /// Sets whether the daemon's cgroup mount lacks pods of its node, so that their connections may be missing.
+    pub fn set_blind(&mut self, is_blind: bool) {
+        self.is_blind = is_blind;
     }
 
     pub fn since(&self) -> Timestamp {

@@ -47,6 +47,8 @@ pub struct ReplayCounts {
     pub inputs: u64,
     /// Kernel events that the daemon had lost.
     pub lost: u64,
+    /// Whether the daemon's cgroup mount lacked pods of its node at some time.
+    pub was_blind: bool,
     /// Objects that this version cannot read. They are skipped.
     pub unreadable: Vec<LowerError>,
 }
@@ -107,6 +109,7 @@ impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Replay<I> {
                 let loss = Loss { events: *count, records: 0 };
                 self.records.push_back(OutputRecord::from_loss(*at, loss, &self.origin, self.epoch));
             }
+            TapeInput::Blind(is_blind) => self.counts.was_blind |= is_blind,
             TapeInput::Kernel(_) | TapeInput::Cluster { .. } | TapeInput::Tick(_) => {}
         }
         let tick = if let TapeInput::Tick(now) = input { Some(now) } else { None };

@@ -60,6 +60,8 @@ pub enum TapeInput {
         at: Ktime,
         count: u64,
     },
+    /// Whether the daemon's cgroup mount lacks pods of its node from now on.
+    Blind(bool),
     /// The system's wall clock was adjusted. The value is the wall time at which the kernel's clock was zero. The
     /// timestamps of all later records are calculated from this value.
     Clock(Timestamp),
@@ -139,7 +141,7 @@ impl TapeInput {
         match self {
             Self::Kernel(event) => Some(event.at()),
             Self::Cluster { at, .. } | Self::Tick(at) | Self::Lost { at, .. } => Some(*at),
-            Self::Clock(_) => None,
+            Self::Blind(_) | Self::Clock(_) => None,
         }
     }
 
@@ -153,6 +155,7 @@ impl TapeInput {
             },
             TapeInput::Tick(at) => Input::Tick(at),
             TapeInput::Lost { at, count } => Input::Lost { at, count },
+            TapeInput::Blind(is_blind) => Input::Blind(is_blind),
             TapeInput::Clock(_) => return Ok(None),
         }))
     }

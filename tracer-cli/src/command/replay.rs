@@ -45,12 +45,15 @@ pub fn replay(
 impl fmt::Display for ReplaySummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (position, (tape, records)) in self.0.iter().enumerate() {
-            let PlayedTape { header, counts: ReplayCounts { inputs, lost, unreadable }, cut, .. } = tape;
+            let PlayedTape { header, counts: ReplayCounts { inputs, lost, was_blind, unreadable }, cut, .. } = tape;
             f.write_str(if position == 0 { "" } else { "\n" })?;
             let TapeHeader { node, kernel, .. } = header;
             write!(f, "{inputs} inputs of {node} (kernel {kernel}), {records} records")?;
             if *lost > 0 {
                 write!(f, ", {lost} kernel events lost (some flows may be missing or undetermined)")?;
+            }
+            if *was_blind {
+                f.write_str(", pods outside the cgroup mount (their payload was not seen)")?;
             }
             if let Some(first) = unreadable.first() {
                 write!(f, ", {} unreadable objects ignored, such as {first}", unreadable.len())?;

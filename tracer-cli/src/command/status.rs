@@ -8,6 +8,7 @@ use bytesize::ByteSize;
 use futures_util::StreamExt;
 use std::io::{self, Write};
 use tracer_api::{EventCount, ExportStatus, FactsStatus, Hook, KubernetesEventCounts, Status};
+use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::Kind;
 use tracer_program::exit::{CommandAnswer, CommandError, keep_result};
 
@@ -68,7 +69,7 @@ pub(super) fn find_problems(status: &Status) -> Vec<String> {
     let export = status.export.as_ref().and_then(|export| export.why.as_ref());
     let outputs = [("journal", status.journal_error.as_ref()), ("Kubernetes Events", events), ("export", export)];
     let outputs = outputs.into_iter().filter_map(|(output, why)| Some(format!("{output}: {}", why?)));
-    unready.into_iter().chain(hooks).chain(facts).chain(outputs).collect()
+    status.cgroup_problem.iter().cloned().chain(unready).chain(hooks).chain(facts).chain(outputs).collect()
 }
 
 fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()> {
@@ -82,6 +83,7 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
         time,
         ready,
         waiting_for,
+        cgroup_problem,
         hooks,
         events,
         untracked_sockets,
@@ -103,6 +105,9 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
     match waiting_for.as_slice() {
         [] if *ready => writeln!(out, "ready    yes")?,
         waiting => writeln!(out, "ready    no: waiting for {}", waiting.join(", "))?,
+    }
+    if let Some(problem) = cgroup_problem {
+        writeln!(out, "cgroup   {problem}; {}", GapKind::Cgroup.remedy())?;
     }
     for Hook { name, required, attached, disabled: _, off_because, missed, last_missed: _ } in hooks {
         let state = if *attached { "on " } else { "off" };

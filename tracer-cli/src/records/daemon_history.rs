@@ -93,7 +93,9 @@ fn advise(status: &Status) -> &'static str {
 pub(super) fn check_state(status: &Status, since: Timestamp) -> Vec<(bool, Gap)> {
     let mut found = Vec::new();
     let mut add = |bears, kind, says: String| found.push((bears, Gap::new(kind, says)));
-    if !status.ready {
+    if let Some(problem) = &status.cgroup_problem {
+        add(true, GapKind::Cgroup, problem.clone());
+    } else if !status.ready {
         let says = format!("the daemon is not ready yet, waiting for {}", status.waiting_for.join(", "));
         add(true, GapKind::NotReady, says);
     }

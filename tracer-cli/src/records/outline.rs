@@ -105,6 +105,7 @@ impl<'l> FlowOutline<'l> {
                 own.backends.iter().map(String::as_str).chain([&*own.namespace, &own.workload]).all(is_clean)
             })
             && !line.contains(r#""assumed""#)
+            && !line.contains(r#""kind":"blind""#)
     }
 
     pub(crate) fn lacks_pod(&self) -> bool {

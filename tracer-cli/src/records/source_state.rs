@@ -38,6 +38,8 @@ pub(crate) struct SourceState {
     pub(super) full_spans: Option<TimeSpans>,
     /// The nodes whose records show that their daemon watched more than the first request of a connection.
     pub(super) thorough_nodes: BTreeSet<String>,
+    /// The nodes whose records in the time range show that their daemon's cgroup mount lacked pods.
+    blind_nodes: BTreeSet<Name>,
     pub(crate) peers: RemotePeers,
     /// The losses that can concern the time range.
     pub(crate) lost: Loss,
@@ -95,7 +97,12 @@ impl SourceState {
     /// Counts a line that cannot be read, or the losses of a notice.
     pub(crate) fn count_missing(&mut self, line: &SourceLine, TimeRange { since, until }: TimeRange) {
         match &line.parsed {
-            Ok(Line::Record(record)) => self.previous = Some(record.time),
+            Ok(Line::Record(record)) => {
+                self.previous = Some(record.time);
+                if record.is_blind() && (since..=until).contains(&record.time) {
+                    self.blind_nodes.insert(record.node.clone());
+                }
+            }
             Ok(Line::Lost(Loss { events, records })) => {
                 let time = read_json(line.text.as_bytes()).map_or(since, |NoticeOrigin { time, .. }| time);
                 // A notice of lost records comes only with the next record that can be written, however late that is.
@@ -210,6 +217,10 @@ impl SourceState {
             found.push((false, Gap::new(GapKind::Window, "the time range lacks the records of a node")));
         }
         found.extend(self.tapes.iter().flat_map(|tape| check_tape(tape, question)));
+        // The status of a daemon that is still blind has the details.
+        let is_still_blind =
+            |node: &Name| self.statuses.iter().any(|own| own.node == *node && own.cgroup_problem.is_some());
+        found.extend(self.blind_nodes.iter().filter(|node| !is_still_blind(node)).map(|node| (true, blind_gap(node))));
         if source.is_recording() {
             found.extend(self.check_recording(source, question));
         } else {
@@ -294,6 +305,12 @@ impl SourceState {
     }
 }
 
+/// Returns the gap of records that a daemon wrote while its cgroup mount lacked pods.
+pub(crate) fn blind_gap(node: &str) -> Gap {
+    let text = "the cgroup mount lacked pods, so their payload and their failed requests were not seen";
+    Gap::new(GapKind::Cgroup, format!("node {}: {text}", object_name(node)))
+}
+
 fn check_tape(tape: &PlayedTape, question: &TimeQuestion) -> Vec<(bool, Gap)> {
     let PlayedTape { file: _, header, counts, has_later_requests, span, cut, damage, mesh_nodes: _ } = tape;
     let of_tape =
@@ -318,6 +335,7 @@ fn check_tape(tape: &PlayedTape, question: &TimeQuestion) -> Vec<(bool, Gap)> {
             format!("{} of the tape cannot be read, such as {first}", count(counts.unreadable.len() as u64, "object"));
         found.push((true, of_tape(GapKind::Facts, &says).with_remedy("use the mesh-tracer that wrote the tape")));
     }
+    found.extend(counts.was_blind.then(|| (true, blind_gap(&header.node))));
     if !has_later_requests {
         let says = "the tape is from an older daemon, which saw only the first request of a connection";
         found.push((true, Gap::new(GapKind::LaterRequests, says).with_remedy("upgrade the daemon")));

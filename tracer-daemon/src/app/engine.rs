@@ -142,6 +142,9 @@ impl EngineThread {
                 let last = events.iter().map(KernelEvent::at).max().unwrap_or_default();
                 self.latest = self.latest.max(last);
                 for event in events {
+                    if self.scope.is_of_other_node(&self.engine, &event) {
+                        continue;
+                    }
                     self.record(|| TapeInput::Kernel(event.clone()));
                     self.handle(event.into());
                 }
@@ -155,6 +158,8 @@ impl EngineThread {
             }
             EngineMessage::Facts { changes, block } => {
                 self.apply_changes(changes);
+                // A mount without the pods must block the readiness before the facts release it.
+                self.refresh_scope(clock::ktime());
                 if block.is_some() {
                     // The initial facts are complete. Reading them has left much unused memory in the heap.
                     memory::release_free();
@@ -243,11 +248,21 @@ impl EngineThread {
 
     /// Does what is due after each message or timeout.
     fn finish_step(&mut self, now: Ktime) {
-        self.scope.refresh(now);
+        self.refresh_scope(now);
         if self.postponed.iter().any(|postponed| postponed.deadline <= now) {
             self.answer_postponed();
         }
         self.flush(now);
+    }
+
+    fn refresh_scope(&mut self, now: Ktime) {
+        if self.scope.refresh(now) {
+            let is_blind = self.scope.mount_problem().is_some();
+            self.sinks.status.set_cgroup_problem(self.scope.mount_problem());
+            self.sinks.inventory.lock().set_blind(is_blind);
+            self.record(|| TapeInput::Blind(is_blind));
+            self.handle(Input::Blind(is_blind));
+        }
     }
 
     /// Emits a record for each flow that was not reported yet, with a verdict based on the evidence so far. Then ends

@@ -1,13 +1,21 @@
 //! Sets what the probes trace: the cgroups and the addresses of this node's pods.
 
+mod mount;
+mod other_nodes;
+
 use crate::config::ScopeConfig;
+use crate::own_pods::OwnPods;
 use ipnet::IpNet;
-use std::collections::{HashMap, VecDeque};
+use mount::MountWatch;
+use other_nodes::OtherNodes;
+use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::Duration;
-use tracer_istio::mesh::facts::{Delta, Fact, Kind, Node, ObjectKey, Pod, PodUid};
+use tracer_engine::Engine;
+use tracer_engine::socket::KernelEvent;
+use tracer_istio::mesh::facts::{Delta, Fact, Kind, Node, ObjectKey, Pod};
 use tracer_istio::net::{Ktime, Name};
-use tracer_probes::{NodeCgroups, ProbeConfig, TraceScope};
+use tracer_probes::{BlindMount, NodeCgroups, ProbeConfig, TraceScope};
 use tracing::{info, warn};
 
 /// Keeps the probes' scope up to date. By default, the probes trace the sockets in the cgroups of this node's pods. The
@@ -16,9 +24,12 @@ use tracing::{info, warn};
 pub(super) struct ScopeUpdater {
     /// The addresses that the probes trace. `None` before `attach`.
     probes: Option<TraceScope>,
-    /// The name of this node, whose pods are traced. `None` if the user has fixed the traced addresses with
-    /// `--pod-cidr` or `--scope all`.
-    node: Option<Name>,
+    /// Whether the user has fixed the traced addresses with `--pod-cidr` or `--scope all`.
+    is_fixed: bool,
+    own_pods: OwnPods,
+    mount: MountWatch,
+    /// `None` with `--scope all`.
+    other_nodes: Option<OtherNodes>,
     /// The podCIDRs of this node.
     ranges: Vec<IpNet>,
     pods: UncoveredPods,
@@ -30,8 +41,6 @@ pub(super) struct ScopeUpdater {
 struct CgroupSearch {
     /// The value of `--cgroup`.
     mount: Option<PathBuf>,
-    /// The UIDs of this node's pods. Empty once the cgroups are found.
-    uids: HashMap<ObjectKey, PodUid>,
     state: SearchState,
     /// The earliest time of the next search.
     next: Ktime,
@@ -39,10 +48,8 @@ struct CgroupSearch {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum SearchState {
-    /// The pods are not synced yet. Until then, every pod below the mount point counts as a pod of this node.
-    #[default]
-    Unsynced,
     /// The pods have changed since the last search.
+    #[default]
     Due,
     NotFound,
     /// The result is final, because a kubelet keeps its cgroup.
@@ -70,19 +77,28 @@ impl ScopeUpdater {
     /// API server.
     pub(super) fn new(config: &ScopeConfig, node: Name, facts: &[&Delta], probes: &mut ProbeConfig) -> Self {
         let cgroups = CgroupSearch { mount: probes.cgroup2.clone(), ..CgroupSearch::default() };
-        let mut scope = Self { probes: None, node: None, ranges: Vec::new(), pods: UncoveredPods::default(), cgroups };
-        match config {
-            ScopeConfig::All => {}
-            ScopeConfig::Pods(ranges) if !ranges.is_empty() => probes.scope.clone_from(ranges),
-            ScopeConfig::Pods(_) => {
-                scope.node = Some(node);
-                for delta in facts {
-                    scope.apply(Ktime(0), delta);
-                }
-                let pods = scope.pods.known.iter().flat_map(|(_, ips)| ips);
-                probes.scope = scope.ranges.iter().chain(pods).copied().collect();
-                probes.node_cgroups = scope.cgroups.search();
-            }
+        let mut scope = Self {
+            probes: None,
+            is_fixed: true,
+            own_pods: OwnPods::new(node),
+            mount: MountWatch::new(),
+            other_nodes: None,
+            ranges: Vec::new(),
+            pods: UncoveredPods::default(),
+            cgroups,
+        };
+        if let ScopeConfig::Pods(ranges) = config {
+            scope.is_fixed = !ranges.is_empty();
+            scope.other_nodes = Some(OtherNodes::new(ranges.clone()));
+            probes.scope.clone_from(ranges);
+        }
+        for delta in facts {
+            scope.apply(Ktime(0), delta);
+        }
+        if !scope.is_fixed {
+            let pods = scope.pods.known.iter().flat_map(|(_, ips)| ips);
+            probes.scope = scope.ranges.iter().chain(pods).copied().collect();
+            probes.node_cgroups = scope.cgroups.search(&scope.own_pods);
         }
         scope
     }
@@ -93,8 +109,19 @@ impl ScopeUpdater {
     }
 
     pub(super) fn apply(&mut self, at: Ktime, delta: &Delta) {
-        let Some(own_node) = &self.node else { return };
-        self.cgroups.apply(own_node, delta);
+        if self.own_pods.apply(delta) {
+            self.mount.is_due = true;
+            self.cgroups.repeat();
+        }
+        let own_node = self.own_pods.node();
+        if let (Some(Fact::Node(node)), Some(other_nodes)) = (delta.fact(), &mut self.other_nodes)
+            && node.name == *own_node
+        {
+            other_nodes.own_addresses = node.addresses.iter().copied().collect();
+        }
+        if self.is_fixed {
+            return;
+        }
         match delta {
             Delta::Upsert(fact) | Delta::UpsertPartly(fact, _) => match &**fact {
                 Fact::Node(Node { name, pod_cidrs, .. }) if name == own_node => self.set_ranges(pod_cidrs),
@@ -112,14 +139,37 @@ impl ScopeUpdater {
         }
     }
 
-    /// Does what is due at `now`. Call this at least once a second.
-    pub(super) fn refresh(&mut self, now: Ktime) {
+    /// Returns whether the event belongs to another node on the same kernel.
+    pub(super) fn is_of_other_node(&mut self, engine: &Engine, event: &KernelEvent) -> bool {
+        // With a node name that the facts lack, every pod would seem to run elsewhere.
+        let other_nodes = self.other_nodes.as_mut().filter(|_| self.own_pods.is_node_known());
+        other_nodes.is_some_and(|other_nodes| other_nodes.has_event(engine, self.own_pods.node(), event))
+    }
+
+    /// Returns which pods the cgroup mount lacks.
+    pub(super) fn mount_problem(&self) -> Option<&BlindMount> {
+        self.mount.problem()
+    }
+
+    /// Does what is due at `now`, and returns whether [`Self::mount_problem`] has changed. Call this at least once a
+    /// second.
+    pub(super) fn refresh(&mut self, now: Ktime) -> bool {
         self.expire(now);
-        if self.cgroups.state != SearchState::Due || now < self.cgroups.next {
+        let has_changed = self.mount.refresh(self.cgroups.mount.as_deref(), &self.own_pods, now);
+        if has_changed {
+            self.cgroups.repeat();
+        }
+        self.refresh_cgroups(now);
+        has_changed
+    }
+
+    fn refresh_cgroups(&mut self, now: Ktime) {
+        let is_due = self.cgroups.state == SearchState::Due && now >= self.cgroups.next;
+        if self.is_fixed || !is_due || !self.own_pods.is_synced() {
             return;
         }
         self.cgroups.next = now + SEARCH_INTERVAL;
-        let found = self.cgroups.search();
+        let found = self.cgroups.search(&self.own_pods);
         if let Some(Err(error)) = self.probes.as_mut().map(|probes| probes.set_cgroups(found.as_ref())) {
             warn!("cannot update the traced cgroups: {error}; flows of some pods may be missing");
         }
@@ -169,30 +219,22 @@ impl ScopeUpdater {
 }
 
 impl CgroupSearch {
-    fn apply(&mut self, own_node: &Name, delta: &Delta) {
-        match (self.state, delta, delta.fact()) {
-            (SearchState::Found, ..) => {}
-            (_, Delta::Synced(Kind::Pod), _) => self.state = SearchState::Due,
-            (_, Delta::Remove(Kind::Pod, key), _) => drop(self.uids.remove(key)),
-            (_, _, Some(Fact::Pod(pod))) if pod.node == *own_node => {
-                self.uids.insert(pod.key.clone(), pod.uid);
-                if self.state == SearchState::NotFound {
-                    self.state = SearchState::Due;
-                }
-            }
-            _ => {}
+    fn repeat(&mut self) {
+        if self.state == SearchState::NotFound {
+            self.state = SearchState::Due;
         }
     }
 
-    fn search(&mut self) -> Option<NodeCgroups> {
+    /// Until the pods are synced, every pod below the mount point counts as a pod of this node.
+    fn search(&mut self, pods: &OwnPods) -> Option<NodeCgroups> {
         let mount = self.mount.as_deref();
-        if self.state == SearchState::Unsynced {
+        if !pods.is_synced() {
             return NodeCgroups::find(mount, |_| true);
         }
-        let found = NodeCgroups::find(mount, |uid| self.uids.values().any(|own| *own == PodUid::from(uid)));
+        let found = NodeCgroups::find(mount, |uid| pods.has_uid(uid));
         if found.is_some() {
             info!("found the cgroups of this node's pods: a pod is traced from its first connection");
-            (self.state, self.uids) = (SearchState::Found, HashMap::new());
+            self.state = SearchState::Found;
         } else {
             self.state = SearchState::NotFound;
         }
@@ -209,6 +251,7 @@ mod tests {
     use super::*;
     use std::fs;
     use std::path::Path;
+    use tracer_objects::IstioInstallation;
 
     fn node(cidrs: &[&str]) -> Delta {
         let pod_cidrs = cidrs.iter().map(|cidr| cidr.parse().expect("a range")).collect();
@@ -247,6 +290,43 @@ mod tests {
         for fixed in [ScopeConfig::All, ScopeConfig::Pods(vec!["10.9.0.0/16".parse().expect("a range")])] {
             assert_eq!(start(&fixed, "n1", &[], root.path()).1.node_cgroups, None);
         }
+    }
+
+    #[test]
+    fn misses_pods_from_their_start_until_their_cgroups_are_in_the_mount() {
+        const UID: &str = "0c8a1d1e-3b7e-4d5a-9c8f-6b1f0a2d3e4f";
+        let root = tempfile::tempdir().expect("a folder");
+        let file = |name: &str, text: &str| fs::write(root.path().join(name), text).expect("a file");
+        file("cgroup.controllers", "");
+        file("cgroup.type", "");
+        let pod = |status: &str| {
+            let head = format!("apiVersion: v1, kind: Pod, metadata: {{name: web, namespace: shop, uid: {UID}}}");
+            file(
+                "pod.yaml",
+                &format!("{{{head}, spec: {{nodeName: n1, containers: [{{name: c}}]}}, status: {status}}}"),
+            );
+            tracer_objects::read_facts(&[root.path().join("pod.yaml")], &IstioInstallation::default())
+                .expect("a pod")
+                .deltas
+        };
+        let (mut scope, _) = start(&ScopeConfig::Pods(Vec::new()), "n1", &[], root.path());
+        let mut now = Ktime(1);
+        let mut is_blind_after = |deltas: Vec<Delta>| {
+            now = now + Duration::from_secs(2);
+            for delta in &deltas {
+                scope.apply(now, delta);
+            }
+            scope.refresh(now);
+            (scope.mount_problem().is_some(), scope.cgroups.state == SearchState::Found)
+        };
+        assert_eq!(is_blind_after(vec![node(&[]), Delta::Synced(Kind::Pod)]), (false, false), "no pods yet");
+        assert_eq!(is_blind_after(pod("{phase: Pending}")), (false, false));
+        let running = "{phase: Running, podIP: 10.9.0.7, podIPs: [{ip: 10.9.0.7}]}";
+        assert_eq!(is_blind_after(pod(running)), (true, false));
+        fs::create_dir_all(root.path().join(format!("kubepods/pod{UID}"))).expect("folders");
+        assert_eq!(is_blind_after(Vec::new()), (false, true));
+        fs::remove_dir(root.path().join(format!("kubepods/pod{UID}"))).expect("a folder");
+        assert_eq!(is_blind_after(pod(running)), (false, true), "the facts are behind a pod that has ended");
     }
 
     #[test]

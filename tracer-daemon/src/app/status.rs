@@ -3,7 +3,7 @@
 mod mesh;
 mod optional_kinds;
 
-use crate::lifecycle::Readiness;
+use crate::lifecycle::{Readiness, ReadinessBlock};
 use crate::sink::RecordHub;
 use crate::sink::journal::JournalCounts;
 use crate::sink::metrics::{DaemonMetrics, EventStage};
@@ -21,12 +21,13 @@ use tracer_api::{
 };
 use tracer_engine::UnenforcedPolicies;
 use tracer_engine::record::FactsRecord;
+use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::{ControlPlane, Delta, Kind};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Ktime;
 use tracer_kube::watch::{ActivityByKind, WatchActivity, WatchScope, WatchState, WatchedCollection};
 use tracer_objects::ObjectKind;
-use tracer_probes::{EventCounts, EventKind, FieldStatus, HookState, HookStatus};
+use tracer_probes::{BlindMount, EventCounts, EventKind, FieldStatus, HookState, HookStatus};
 use tracer_system::clock::{self, Epoch};
 use tracer_system::process::ProcessUsage;
 use tracing::{info, warn};
@@ -56,6 +57,8 @@ pub(super) struct DaemonStatus {
 #[derive(Debug, Default)]
 struct StatusData {
     hooks: Vec<Hook>,
+    /// Which pods the cgroup mount lacks. The daemon is not ready meanwhile.
+    cgroup_problem: Option<(String, ReadinessBlock)>,
     events: Vec<EventCount>,
     /// The number of sockets that the probes had no room to track.
     untracked: u64,
@@ -167,6 +170,18 @@ impl DaemonStatus {
             off_because,
             missed: *missed,
             last_missed: (*missed > 0).then(clock::wall),
+        }
+    }
+
+    pub(super) fn set_cgroup_problem(&self, problem: Option<&BlindMount>) {
+        self.metrics.set_blind(problem.is_some());
+        let blocked =
+            problem.map(|problem| (problem.to_string(), self.ready.block("a cgroup mount with this node's pods")));
+        let before = self.with_state(|state| std::mem::replace(&mut state.cgroup_problem, blocked));
+        match (problem, before) {
+            (Some(problem), None) => warn!("{problem}; {}", GapKind::Cgroup.remedy()),
+            (None, Some(_)) => info!("the cgroup mount now holds all pods of this node"),
+            _ => {}
         }
     }
 
@@ -337,6 +352,7 @@ impl DaemonStatus {
             time: now,
             ready: self.ready.is_ready(),
             waiting_for: self.ready.waiting_for(),
+            cgroup_problem: self.with_state(|state| state.cgroup_problem.as_ref().map(|(problem, _)| problem.clone())),
             hooks,
             events,
             untracked_sockets: untracked,

@@ -54,6 +54,10 @@ tests:
     values: 1x30
   - series: 'meshtracer_facts_synced{instance="n1",kind="Sidecar"}'
     values: 0x30
+  - series: 'meshtracer_cgroup_blind{instance="n1"}'
+    values: 1x30
+  - series: 'meshtracer_cgroup_blind{instance="n2"}'
+    values: 0x30
   - series: 'meshtracer_probe_attached{instance="n1",probe="kfree_skb"}'
     values: 0x30
   alert_rule_test:
@@ -133,6 +137,14 @@ tests:
       exp_annotations:
         summary: "n1: Sidecar"
         description: "Objects of one kind are missing: the API server does not answer, or does not allow the request (see `mesh-tracer status`)."
+        runbook: "docs/reasons.md#alerts"
+  - alertname: MeshTracerBlind
+    eval_time: 20m
+    exp_alerts:
+    - exp_labels: {severity: warning, instance: n1}
+      exp_annotations:
+        summary: "n1"
+        description: "The cgroup mount of a daemon lacks pods of its node, so their failed requests are not seen (see `mesh-tracer status`)."
         runbook: "docs/reasons.md#alerts"
   - alertname: MeshTracerProbeDetached
     eval_time: 20m

@@ -32,6 +32,7 @@ meshtracer_syn_retransmits_total counter F
 meshtracer_events_total counter stage kind
 meshtracer_late_events_total counter
 meshtracer_limited_drop_events_total counter
+meshtracer_cgroup_blind gauge
 meshtracer_probe_attached gauge probe
 meshtracer_probe_off gauge probe without
 meshtracer_probe_missed_total counter probe

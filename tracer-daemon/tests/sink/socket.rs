@@ -99,6 +99,7 @@ fn status() -> Status {
         records: RecordCounts::default(),
         journal_since: None,
         journal_error: None,
+        cgroup_problem: None,
         failures_since: None,
         kubernetes_events: None,
         export: None,

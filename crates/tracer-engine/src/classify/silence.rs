@@ -17,17 +17,17 @@ use tracer_istio::verdict::{Basis, CandidateReason, Causes, Class, Reason, Secur
 
 /// A client that closes a silent connection within this time has given up. The limit covers the common timeout of ten
 /// seconds. Pools keep their unused connections longer.
-const MAX_GREETING_WAIT: Duration = Duration::from_secs(11);
+pub(super) const MAX_GREETING_WAIT: Duration = Duration::from_secs(11);
 
-/// LDAP, SQL Server, MQTT, ZooKeeper, etcd, PostgreSQL, AMQP, Redis, Cassandra, Kafka, Elasticsearch, Memcached and
-/// MongoDB.
+/// The client speaks first in the usual protocols of these ports, but any server can use them: LDAP, SQL Server, MQTT,
+/// ZooKeeper, etcd, PostgreSQL, AMQP, Redis, Cassandra, Kafka, Elasticsearch, Memcached and MongoDB.
 const CLIENT_FIRST_PORTS: [u16; 18] =
     [389, 636, 1433, 1883, 2181, 2379, 2380, 5432, 5671, 5672, 6379, 9042, 9092, 9200, 11211, 16379, 26379, 27017];
 
-/// The client speaks first in HTTP and TLS, but servers of all kinds use these ports too.
+/// The ports of HTTP and TLS, in which the client speaks first too.
 const WEB_PORTS: [u16; 4] = [80, 443, 8080, 8443];
 
-const CLIENT_FIRST_PORT: &str = "the client speaks first in the usual protocol of this port";
+const SPEAKS_FIRST: &str = "the client speaks first on its other connections to this address";
 
 impl Classification {
     /// Keeps the verdict `server-first-stall` only if something shows that the client waits for a greeting. Returns the
@@ -47,20 +47,20 @@ impl Classification {
         let closed_at = flow.primary_socket().and_then(|socket| Some((socket, socket.closed?.at)));
         let has_given_up =
             closed_at.is_some_and(|(socket, at)| at < deadline && was_closed_by_client(flow.root, socket));
+        let is_server_first = self.calls.iter().any(|call| find_server_first_protocol(index, call.to, now).is_some());
         // The destination's node guesses several calls, and a port of one guess does not acquit the others.
-        let has_only = |known: &[u16]| !ports.is_empty() && ports.iter().all(|port| known.contains(port));
-        if speaks_first {
-            self.mark_unused("the client speaks first on its other connections to this address");
-        } else if self.calls.iter().any(|call| find_server_first_protocol(index, call.to, now).is_some()) {
-            return None;
-        } else if has_only(&CLIENT_FIRST_PORTS) {
-            self.mark_unused(CLIENT_FIRST_PORT);
-        } else if has_given_up {
+        let is_known = |port: &u16| CLIENT_FIRST_PORTS.contains(port) || WEB_PORTS.contains(port);
+        let is_client_first = !ports.is_empty() && ports.iter().all(is_known);
+        if speaks_first && !is_server_first {
+            self.mark_unused(SPEAKS_FIRST);
+        } else if has_given_up || is_server_first && !speaks_first {
             return None;
         } else if may_wait && closed_at.is_none() && now < deadline {
             return Some(deadline);
-        } else if has_only(&WEB_PORTS) {
-            self.mark_unused(CLIENT_FIRST_PORT);
+        } else if speaks_first {
+            self.mark_unused(SPEAKS_FIRST);
+        } else if is_client_first {
+            self.mark_unused("the client speaks first in the usual protocol of this port");
         } else {
             self.mark_stalled_or_unused();
         }

@@ -330,7 +330,9 @@ fn add_silence<'a>(flow: &FlowView<'a>, context: CollectContext, evidence: &mut 
     if flow.root.has_client_payload() || flow.root.has_server_payload() {
         return;
     }
-    let payload_would_be_seen = context.first_bytes && flow.events_lost == 0 && !flow.is_adopted();
+    // A close has the byte counts, so lost events cannot hide payload any more.
+    let is_counted = flow.events_lost == 0 || socket.closed.is_some();
+    let payload_would_be_seen = context.first_bytes && is_counted && !flow.is_adopted();
     // A flow that has waited for facts may have closed since it stalled.
     let silent_until = socket.closed.map_or(context.now, |closed| closed.at);
     match socket.closed {

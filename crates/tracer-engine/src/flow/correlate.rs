@@ -54,6 +54,8 @@ pub(super) struct ProxyNetns {
     workers: SmallVec<[u32; 4]>,
     /// The proxy's cgroup, from the sockets that it accepted. `None` if it has accepted none.
     cgroup: Option<CgroupId>,
+    /// The kernel's user ID of the sockets that the proxy accepted.
+    pub(super) uid: u32,
     /// The proxy's cgroup, if it has accepted a connection in the mode TPROXY.
     pub(super) tproxy_cgroup: Option<CgroupId>,
     /// The pod's addresses, one of each family.
@@ -210,6 +212,12 @@ impl FlowTable {
         into.retransmits_reported = into.retransmits_reported.max(retransmits_reported);
         into.children.extend(children.iter().copied());
         into.parent = into.parent.or(parent);
+        // The capture rules exempt the proxy, so a captured client is an application, whatever its user seemed to be.
+        if let (Some(client), Some(server), None) = (&mut into.client, &into.server, into.parent)
+            && (client.role, server.role) == (SocketRole::Proxy, SocketRole::Capture)
+        {
+            client.role = SocketRole::App;
+        }
         if let Some(leg) = self.legs.get(other.slot as usize) {
             self.half_legs.remove(leg);
         }
@@ -235,7 +243,7 @@ impl FlowTable {
     pub(super) fn add_proxy(&mut self, accepted: &Socket, pod_ip: IpAddr) {
         let netns = accepted.owner.netns;
         let proxy = self.proxies.entry(netns).or_default();
-        proxy.cgroup = Some(accepted.owner.cgroup);
+        (proxy.cgroup, proxy.uid) = (Some(accepted.owner.cgroup), accepted.owner.uid);
         if role::is_accepted_by_tproxy(accepted) {
             proxy.tproxy_cgroup = proxy.cgroup;
         }

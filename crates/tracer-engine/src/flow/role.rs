@@ -90,7 +90,7 @@ impl ProxySettings {
 /// Returns the address of the pod that a socket belongs to. If the socket's own address is a loopback address, such as
 /// 127.0.0.6, both ends are in the same pod and `remote` has the pod's address. The same holds if a sidecar has
 /// bound the socket to the client's address.
-pub(crate) fn pod_ip(socket: &Socket) -> IpAddr {
+pub fn pod_ip(socket: &Socket) -> IpAddr {
     if is_loopback(socket.local.ip) || is_sidecar_to_app(socket) { socket.remote.ip } else { socket.local.ip }
 }
 

@@ -4,6 +4,9 @@ use crate::lab::{Cluster, Lab, flows};
 use crate::wire::{Sender, payloads};
 use std::time::Duration;
 use tracer_engine::record::FlowRecord;
+use tracer_engine::{Engine, EngineConfig, Input};
+use tracer_istio::mesh::facts::MtlsMode;
+use tracer_istio::net::Ktime;
 use tracer_istio::verdict::{CandidateReason, Cause, Class, Reason};
 
 const CLIENT: &str = "shop/cart-0";
@@ -33,7 +36,7 @@ fn the_port_shows_whether_the_client_waits_for_a_greeting() {
     let rows =
         [(6379, 6379, NoPayload), (7000, 5432, NoPayload), (3307, 3306, ServerFirstStall), (80, 25, ServerFirstStall)];
     for (port, target_port, reason) in rows {
-        for seconds in [8, 12, 600] {
+        for (seconds, reason) in [(8, ServerFirstStall), (12, reason), (600, reason)] {
             let flow = stay_silent(mesh(port, target_port), port, seconds);
             assert_eq!(flow.verdict.reason, Some(reason), "{port} for {seconds} s");
         }
@@ -63,11 +66,11 @@ fn a_patient_client_on_an_unknown_port_is_undetermined_and_gets_the_fix() {
 }
 
 /// Opens a connection on which the client speaks after this many seconds, and gets an answer.
-fn speak_after(lab: &mut Lab, seconds: u64) {
+fn speak_after(lab: &mut Lab, target_port: u16, seconds: u64) {
     let mut app = lab.connect_captured(CLIENT, "10.96.0.5:7000");
     lab.wire.advance(Duration::from_secs(seconds));
     lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
-    let mut up = lab.connect_upstream(CLIENT, "10.244.1.20:7000", "shop/db-0");
+    let mut up = lab.connect_upstream(CLIENT, &format!("10.244.1.20:{target_port}"), "shop/db-0");
     lab.wire.send(&mut up, Sender::Client, &payloads::mesh_tls("db.shop.svc.cluster.local", 7000));
     lab.wire.send(&mut app, Sender::Server, &payloads::OTHER);
     lab.wire.advance(Duration::from_secs(3));
@@ -78,7 +81,7 @@ fn a_client_that_speaks_late_is_never_rejected() {
     let delivered = Some(Reason::ServiceVipTcp);
     for (seconds, expected) in [(8, vec![delivered]), (60, vec![None, delivered])] {
         let mut lab = mesh(7000, 7000);
-        speak_after(&mut lab, seconds);
+        speak_after(&mut lab, 7000, seconds);
         let reasons: Vec<_> = flows(&lab.records_of_all()).iter().map(|flow| flow.verdict.reason).collect();
         assert_eq!(reasons, expected);
     }
@@ -87,6 +90,66 @@ fn a_client_that_speaks_late_is_never_rejected() {
 #[test]
 fn a_client_that_speaks_first_on_another_connection_waits_for_nothing() {
     let mut lab = mesh(7000, 7000);
-    speak_after(&mut lab, 0);
+    speak_after(&mut lab, 7000, 0);
     assert_eq!(stay_silent(lab, 7000, 8).verdict.reason, Some(Reason::NoPayload));
+}
+
+/// Without the proof of silence, the client may have sent anything, and each kind of bytes has its own outcome.
+#[test]
+fn a_client_that_gives_up_at_the_destination_has_stalled_even_if_events_were_lost() {
+    for (port, mode) in [(6379, MtlsMode::Strict), (3306, MtlsMode::Strict), (3306, MtlsMode::Permissive)] {
+        for (is_reset, lost) in [(false, 0), (true, 0), (false, 1), (true, 1)] {
+            let cluster = Cluster::new(&["istio-system", "shop"]).plain(CLIENT, "10.244.1.10");
+            let mut lab = Lab::new(cluster.sidecar("shop/db-0", "10.244.1.20").mtls(mode));
+            let mut call = lab.connect(CLIENT, &format!("10.244.1.20:{port}"));
+            lab.accept_at(&mut call, "shop/db-0");
+            let facts = lab.cluster.deltas().into_iter().map(|delta| Input::Facts { at: Ktime(1), delta });
+            let mut inputs: Vec<_> = facts.chain(lab.wire.events.drain(..).map(Input::Socket)).collect();
+            inputs.push(Input::Lost { at: lab.wire.now, count: lost });
+            lab.wire.advance(Duration::from_secs(6));
+            if is_reset {
+                lab.wire.reset(&call, Sender::Client);
+            } else {
+                lab.wire.close(&call, Sender::Client);
+            }
+            inputs.extend(lab.wire.events.drain(..).map(Input::Socket));
+            inputs.push(Input::Tick(lab.wire.now + Duration::from_mins(1)));
+            let (mut engine, mut records) = (Engine::new(EngineConfig::default()), Vec::new());
+            for input in inputs {
+                engine.handle(input, &mut |record| records.push(record));
+            }
+            let verdicts: Vec<_> =
+                flows(&records).iter().map(|own| (own.verdict.reason, own.verdict.cause())).collect();
+            let stall = (Some(Reason::ServerFirstStall), Some(Cause::DestinationSniffs));
+            assert_eq!(verdicts, [stall], "{port} {mode:?}, reset: {is_reset}, lost: {lost}: {records:#?}");
+        }
+    }
+}
+
+#[test]
+fn a_client_that_gives_up_on_a_server_first_port_has_stalled_although_it_once_spoke_first() {
+    for (seconds, reason) in [(6, Reason::ServerFirstStall), (60, Reason::NoPayload)] {
+        let mut lab = mesh(7000, 3306);
+        speak_after(&mut lab, 3306, 0);
+        assert_eq!(stay_silent(lab, 7000, seconds).verdict.reason, Some(reason));
+    }
+}
+
+/// The destination's node must guess the port. For each port of a Service, the client's sidecar would have begun TLS.
+#[test]
+fn the_destination_alone_names_the_stall_of_a_client_with_a_sidecar() {
+    let cluster = Cluster::new(&["istio-system", "shop"]).sidecar(CLIENT, "10.244.1.10");
+    let (cluster, endpoints) = (cluster.sidecar("shop/db-0", "10.244.1.20"), [("db-0", "10.244.1.20")]);
+    let cluster = cluster.vip("shop/db", "10.96.0.5", &endpoints, &[("tcp", 7000, 7000)]);
+    let mut lab = Lab::new(cluster.headless("shop/peers", &endpoints, &[("tcp", 7001, 7001)]));
+    let app = lab.connect_captured(CLIENT, "10.244.1.20:3306");
+    let up = lab.connect_upstream(CLIENT, "10.244.1.20:3306", "shop/db-0");
+    lab.wire.advance(Duration::from_secs(6));
+    lab.wire.close(&app, Sender::Client);
+    lab.wire.close(&up, Sender::Client);
+    for pod in [CLIENT, "shop/db-0"] {
+        let verdicts: Vec<_> =
+            flows(&lab.records_of(&[pod])).iter().map(|own| (own.verdict.reason, own.verdict.cause())).collect();
+        assert_eq!(verdicts, [(Some(Reason::ServerFirstStall), Some(Cause::DestinationSniffs))], "{pod}");
+    }
 }

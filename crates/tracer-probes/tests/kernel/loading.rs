@@ -2,8 +2,12 @@
 //!
 //! A test with `trap_12` in its name checks trap 12 of `docs/kernel.md#traps`.
 
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
+use std::sync::mpsc::{TryRecvError, sync_channel};
 
+use tracer_engine::socket::SocketChange;
 use tracer_lab::refusal::{BpfCommand, BpfRefusal};
 use tracer_probes::{HookState, ProbeConfig, ProbeError, Probes};
 
@@ -32,6 +36,34 @@ fn trap_12_the_error_names_a_missing_capability() {
     });
     let error = loading.join().expect("a result").expect_err("no capability");
     assert!(matches!(error, ProbeError::MissingCapability("BPF")), "{error}");
+}
+
+/// While only some hooks were attached, the probes adopted each socket that sent a request, and missed the answer.
+#[tokio::test]
+async fn trap_27_all_hooks_begin_at_the_same_moment() {
+    let namespace = Namespace::new();
+    let (keep_calling, stop) = sync_channel::<()>(0);
+    let call_until_stopped = move || {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a listener");
+        let call = || {
+            let mut client = TcpStream::connect(listener.local_addr().expect("an address")).expect("a connection");
+            let (mut server, _) = listener.accept().expect("a connection");
+            client.write_all(b"ping").and_then(|()| server.read_exact(&mut [0; 4])).expect("a request");
+            server.write_all(b"pong").and_then(|()| client.read_exact(&mut [0; 4])).expect("an answer");
+        };
+        while stop.try_recv() == Err(TryRecvError::Empty) {
+            call();
+        }
+        call();
+    };
+    let calling = namespace.run(|| std::thread::spawn(call_until_stopped));
+    let mut trace = Trace::of(&namespace);
+    drop(keep_calling);
+    calling.join().expect("every call works");
+    trace.drain();
+    let adopted = trace.filter(|change| *change == SocketChange::Found).len();
+    assert!(adopted <= 2, "only the two sockets of one call can be older than the probes, but {adopted} were");
+    assert!(!trace.connected().is_empty(), "the last call is newer than the probes");
 }
 
 /// The only required hook.

@@ -83,6 +83,7 @@ impl InventoryLines {
         let mut locked = inventory.lock();
         locked.expire(now);
         let header = InventoryHeader::new(node, locked.since(), now, locked.evicted());
+        let header = InventoryHeader { blind: locked.is_blind, ..header };
         let clients: Vec<Peer> = locked.clients.keys().cloned().collect();
         drop(locked);
         let (header, clients) = (Some(header), clients.into_iter());

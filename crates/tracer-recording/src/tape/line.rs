@@ -46,6 +46,7 @@ pub(super) enum TapeLine<'a> {
         at: u64,
         count: u64,
     },
+    Blind(bool),
     Clock(Timestamp),
     /// The last line of a complete tape, with the number of inputs before it.
     End {
@@ -69,6 +70,7 @@ impl<'a> From<&'a TapeInput> for TapeLine<'a> {
             TapeInput::Cluster { at, event } => TapeLine::Cluster { at: at.0, event: Cow::Borrowed(event) },
             TapeInput::Tick(at) => TapeLine::Tick(at.0),
             TapeInput::Lost { at, count } => TapeLine::Lost { at: at.0, count: *count },
+            TapeInput::Blind(is_blind) => TapeLine::Blind(*is_blind),
             TapeInput::Clock(boot) => TapeLine::Clock(*boot),
         }
     }
@@ -92,6 +94,7 @@ impl TapeLine<'_> {
             TapeLine::Cluster { at, event } => TapeInput::Cluster { at: Ktime(at), event: event.into_owned() },
             TapeLine::Tick(at) => TapeInput::Tick(Ktime(at)),
             TapeLine::Lost { at, count } => TapeInput::Lost { at: Ktime(at), count },
+            TapeLine::Blind(is_blind) => TapeInput::Blind(is_blind),
             TapeLine::Clock(boot) => TapeInput::Clock(boot),
             TapeLine::End { inputs } => return Err(inputs),
         })

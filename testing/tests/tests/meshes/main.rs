@@ -9,6 +9,7 @@
 //! `MESH_TRACER_KEEP_TAPES=1`, the new tapes replace the tapes in `testing/data/tapes`, which other tests replay.
 
 mod ambient;
+mod blind;
 mod destination;
 mod grpc;
 mod score;
@@ -18,6 +19,7 @@ mod kubectl_simulator;
 mod mesh_run;
 mod platforms;
 mod replies;
+mod silence;
 mod start;
 mod waypoint;
 

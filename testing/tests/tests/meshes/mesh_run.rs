@@ -52,7 +52,7 @@ pub(crate) struct PodNetns {
 
 pub(crate) struct Daemon {
     child: Child,
-    folder: PathBuf,
+    pub(crate) folder: PathBuf,
     listen: SocketAddr,
 }
 
@@ -331,16 +331,26 @@ impl Daemon {
         panic!("mesh-tracer did not become ready:\n{seen}");
     }
 
+    /// Returns the daemon's whole HTTP response for this path.
+    pub(crate) fn get(&self, path: &str) -> String {
+        let mut stream = TcpStream::connect(self.listen).expect("HTTP is served");
+        write!(stream, "GET {path} HTTP/1.1\r\nhost: n\r\nconnection: close\r\n\r\n").expect("it listens");
+        let mut page = String::new();
+        stream.read_to_string(&mut page).expect("a page");
+        page
+    }
+
     /// Waits until /metrics has a line that starts with `name`, and returns it.
-    fn metric(&self, name: &str) -> String {
-        let scrape = || {
-            let mut stream = TcpStream::connect(self.listen).expect("/metrics is served");
-            write!(stream, "GET /metrics HTTP/1.1\r\nhost: n\r\nconnection: close\r\n\r\n").expect("it listens");
-            let mut page = String::new();
-            stream.read_to_string(&mut page).expect("a page");
-            page.lines().find(|line| line.starts_with(name)).map(str::to_owned)
-        };
+    pub(crate) fn metric(&self, name: &str) -> String {
+        let scrape = || self.get("/metrics").lines().find(|line| line.starts_with(name)).map(str::to_owned);
         (0..20_000).find_map(|_| scrape()).unwrap_or_else(|| panic!("no {name} on /metrics"))
+    }
+
+    /// Waits until the log has this text.
+    pub(crate) fn wait_for_log(&self, text: &str) {
+        #[expect(clippy::disallowed_methods, reason = "the log is a file, so there is nothing to wait on")]
+        let pause = || std::thread::sleep(Duration::from_millis(10));
+        assert!((0..3000).inspect(|_| pause()).any(|_| self.log().contains(text)), "no {text:?} in {}", self.log());
     }
 
     pub(crate) fn log(&self) -> String {
@@ -421,6 +431,7 @@ fn is_visible_to(input: &TapeInput, on_node: &[&PodNetns], pods: &[PodNetns]) ->
         )
         | TapeInput::Cluster { .. }
         | TapeInput::Tick(_)
+        | TapeInput::Blind(_)
         | TapeInput::Clock(_)
         | TapeInput::Lost { .. } => true,
     }

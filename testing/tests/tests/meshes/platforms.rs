@@ -9,12 +9,21 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::PoisonError;
-use std::time::Duration;
 use tracer_api::Record;
 use tracer_lab::refusal::{BpfCommand, BpfRefusal};
 use tracer_lab::{Call, CallOrigin, Mesh, MeshNode, MeshOptions, Platform, Pod};
 
 const SIDECAR_MESHES: [&str; 3] = ["basic", "strict", "registry-only"];
+
+/// What shows a daemon the sockets of its node.
+#[derive(Clone, Copy, Debug)]
+enum NodeScope {
+    /// It gets only its node's part of cgroup2, as in kind.
+    OwnCgroups,
+    AllCgroups,
+    /// It gets the addresses of its pods, so the probes ignore the cgroups.
+    Addresses,
+}
 
 /// The ordinary tests replay the tape of this test.
 #[test]
@@ -44,23 +53,66 @@ fn ipv6_in_other_meshes() {
     }
 }
 
+/// The mesh has calls of an application with the proxy's user, which must not pass for the proxy.
+#[test]
+fn trap_28_user_namespaces() {
+    check_platform("basic", Platform::UserNamespaces);
+}
+
+/// Only the group shows such a sidecar.
+#[test]
+#[ignore = "full: 10 s"]
+fn user_namespaces_with_tproxy() {
+    check_platform("demo", Platform::UserNamespacesTproxy);
+}
+
 #[test]
 fn two_nodes() {
-    check_two_nodes("demo", true);
+    check_two_nodes("demo", NodeScope::OwnCgroups);
+}
+
+#[test]
+fn two_nodes_that_trace_by_address() {
+    check_two_nodes("demo", NodeScope::Addresses);
+}
+
+#[test]
+#[ignore = "full: 70 s"]
+fn two_nodes_that_trace_by_address_in_other_meshes() {
+    for mesh in SIDECAR_MESHES.into_iter().chain(["ambient"]) {
+        check_two_nodes(mesh, NodeScope::Addresses);
+    }
+}
+
+/// A node without pods has no address and no cgroup to trace by, so its probes report every connection of the kernel.
+#[test]
+fn a_node_without_pods_is_ready_and_reports_no_pod_of_another_node() {
+    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mesh = start_two_nodes("demo");
+    let node = serde_json::json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "node-3"}});
+    let facts = Path::new(env!("CARGO_TARGET_TMPDIR")).join("node-without-pods.yaml");
+    let others = fs::read_to_string(mesh.facts()).expect("facts are text");
+    fs::write(&facts, format!("{others}\n---\n{node}\n")).expect("facts can be written");
+    let daemon = Daemon::start_on("node-3", "node-without-pods", &facts, &[]);
+    daemon.wait_for_log("INFO ready");
+    let calls = make_calls(&mesh, mesh.calls());
+    let (_, journal) = daemon.stop_and_read();
+    let strays: Vec<_> = journal.iter().filter(|record| calls.iter().any(|tested| tested.has_record(record))).collect();
+    assert!(strays.is_empty(), "{strays:#?}");
 }
 
 #[test]
 #[ignore = "full: 70 s"]
 fn two_nodes_in_other_meshes() {
     for mesh in SIDECAR_MESHES.into_iter().chain(["unanswered", "ambient"]) {
-        check_two_nodes(mesh, true);
+        check_two_nodes(mesh, NodeScope::OwnCgroups);
     }
 }
 
 #[test]
 #[ignore = "full: 10 s"]
 fn two_nodes_that_see_each_others_cgroups() {
-    check_two_nodes("demo", false);
+    check_two_nodes("demo", NodeScope::AllCgroups);
 }
 
 #[test]
@@ -154,11 +206,11 @@ fn check_without_cgroup2(mesh: &str) {
     assert_none_wrong([score, source], &run);
 }
 
-/// Runs a daemon for each node. With `is_private`, a daemon gets only its node's part of cgroup2, as in kind.
-fn check_two_nodes(name: &str, is_private: bool) {
+/// Runs a daemon for each node.
+fn check_two_nodes(name: &str, scope: NodeScope) {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let mesh = start_two_nodes(name);
-    let start = |node| start_daemon(&format!("{name}-{is_private}"), node, &mesh.facts(), is_private);
+    let start = |node| start_daemon(&format!("{name}-{scope:?}"), &mesh, node, &mesh.facts(), scope);
     let daemons: Vec<Daemon> = mesh.nodes().iter().map(start).collect();
     let calls = make_calls(&mesh, mesh.calls());
     let journals: Vec<Vec<Record>> = daemons.into_iter().map(|daemon| daemon.stop_and_read().1).collect();
@@ -181,15 +233,13 @@ fn check_late_address(name: &str, late: &str) {
     let reported = fs::read_to_string(mesh.facts()).expect("facts are text");
     let facts = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("late-{name}.yaml"));
     fs::write(&facts, without_address(&reported, pod)).expect("facts can be written");
-    let daemon = start_daemon(&format!("{name}-late"), node, &facts, true);
+    let daemon = start_daemon(&format!("{name}-late"), &mesh, node, &facts, NodeScope::OwnCgroups);
     let own = mesh.calls().iter().filter(|call| call.from == CallOrigin::Pod(pod.name().clone()));
     // The daemon waits ten seconds for an address, and a stall would take most of this time.
     let own = own.filter(|call| call.truth.reason != "server-first-stall");
     let calls = make_calls(&mesh, &own.cloned().collect::<Vec<_>>());
     fs::write(&facts, reported).expect("facts can be written");
-    #[expect(clippy::disallowed_methods, reason = "the log is a file, so there is nothing to wait on")]
-    let pause = || std::thread::sleep(Duration::from_millis(10));
-    assert!((0..3000).inspect(|_| pause()).any(|_| daemon.log().contains("facts changed")), "{}", daemon.log());
+    daemon.wait_for_log("facts changed");
     let (_, journal) = daemon.stop_and_read();
     let wrong = check_sources(&mesh, node, &calls, &journal);
     assert!(!calls.is_empty() && wrong.is_empty(), "{name}: {} wrong:\n{}", wrong.len(), wrong.join("\n"));
@@ -217,12 +267,18 @@ fn start_two_nodes(name: &str) -> Mesh {
     Mesh::up(name, &options).unwrap_or_else(|error| panic!("{error:#}"))
 }
 
-fn start_daemon(title: &str, node: &MeshNode, facts: &Path, is_private: bool) -> Daemon {
-    let cgroup = ["--cgroup", node.cgroup.to_str().expect("a path is text")];
-    Daemon::start_on(&node.name, &format!("{title}-{}", node.name), facts, if is_private { &cgroup } else { &[] })
+fn start_daemon(title: &str, mesh: &Mesh, node: &MeshNode, facts: &Path, scope: NodeScope) -> Daemon {
+    let own_pods = mesh.pods().iter().filter(|pod| pod.node() == node.name);
+    let flags: Vec<String> = match scope {
+        NodeScope::OwnCgroups => vec![format!("--cgroup={}", node.cgroup.display())],
+        NodeScope::AllCgroups => Vec::new(),
+        NodeScope::Addresses => own_pods.map(|pod| format!("--pod-cidr={}/32", pod.ip())).collect(),
+    };
+    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+    Daemon::start_on(&node.name, &format!("{title}-{}", node.name), facts, &flags)
 }
 
-fn make_calls(mesh: &Mesh, calls: &[Call]) -> Vec<TestedCall> {
+pub(crate) fn make_calls(mesh: &Mesh, calls: &[Call]) -> Vec<TestedCall> {
     let results = mesh.call_all(calls, CALL_INTERVAL).unwrap_or_else(|error| panic!("{error:#}"));
     wait_until_closed(mesh, &results);
     calls.iter().cloned().zip(results).map(|(call, result)| TestedCall { call, result }).collect()

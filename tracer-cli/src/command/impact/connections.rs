@@ -3,7 +3,9 @@
 use super::ConnectionSource;
 use super::groups::{EvaluatedConnection, name_some};
 use crate::client::{self, AllNodesClient, AnswerLines, DaemonClient, NODE_TIMEOUT, describe_timeout};
-use crate::records::{RecordSource, RecordStream, StreamItem, TimeRange, find_empty_journals, list_nodes, open_tapes};
+use crate::records::{
+    RecordSource, RecordStream, StreamItem, TimeRange, blind_gap, find_empty_journals, list_nodes, open_tapes,
+};
 use anyhow::anyhow;
 use futures_util::StreamExt;
 use jiff::Timestamp;
@@ -193,7 +195,7 @@ impl SeenConnections {
     async fn read_records(&mut self, source: &RecordSource) -> Result<(), CommandError> {
         let request = ObserveRequest { backlog: Backlog::All, follow: false, ..ObserveRequest::default() };
         let mut stream = RecordStream::open(source, request).await?;
-        let (mut invalid, mut lost) = (0_u64, Loss::default());
+        let (mut invalid, mut lost, mut blind_nodes) = (0_u64, Loss::default(), BTreeSet::new());
         loop {
             match stream.next().await? {
                 StreamItem::Line(line) => match line.parsed {
@@ -202,6 +204,7 @@ impl SeenConnections {
                     Ok(Line::Record(record)) => {
                         self.add_time(record.time, record.time);
                         self.nodes.insert(record.node.clone());
+                        blind_nodes.extend(record.is_blind().then(|| record.node.clone()));
                         if !self.inventory.lock().add_record(&record) {
                             self.without_payload += 1;
                             let works = record.class != Class::Rejected.code();
@@ -219,6 +222,7 @@ impl SeenConnections {
             }
         }
         self.add_loss(lost);
+        self.gaps.extend(blind_nodes.iter().map(|node| blind_gap(node)));
         if let RecordSource::Journal(paths) = source
             && !self.nodes.is_empty()
         {
@@ -278,12 +282,14 @@ impl SeenConnections {
                 .push(Gap::new(GapKind::Window, cut.to_string()).with_remedy("use a complete tape, or the inventory"));
         }
         self.add_loss(Loss { events: counts.lost, records: 0 });
+        self.gaps.extend(counts.was_blind.then(|| blind_gap(&header.node)));
         for object in &counts.unreadable {
             self.add_gap(GapKind::Facts, format!("left out of the facts: {object}"));
         }
     }
 
-    fn add_header(&mut self, InventoryHeader { node, since, until, evicted, .. }: &InventoryHeader) {
+    fn add_header(&mut self, InventoryHeader { node, since, until, evicted, blind, .. }: &InventoryHeader) {
+        self.gaps.extend(blind.then(|| blind_gap(node)));
         self.nodes.insert(node.clone());
         self.spans.entry(node.clone()).or_default().push(TimeRange { since: *since, until: *until });
         self.evicted += evicted;

@@ -16,6 +16,7 @@ pub struct DaemonMetrics {
     events: Family<EventLabels, Counter>,
     late_events: Counter,
     limited_drop_events: Counter,
+    blind: Gauge,
     attached: Family<ProbeLabels, Gauge>,
     off: Family<MissingProbeLabels, Gauge>,
     missed: Family<ProbeLabels, Counter>,
@@ -71,6 +72,7 @@ impl DaemonMetrics {
             events: Family::default(),
             late_events: Counter::default(),
             limited_drop_events: Counter::default(),
+            blind: Gauge::default(),
             attached: Family::default(),
             off: Family::default(),
             missed: Family::default(),
@@ -87,6 +89,7 @@ impl DaemonMetrics {
             events,
             late_events,
             limited_drop_events,
+            blind,
             attached,
             off,
             missed,
@@ -109,6 +112,11 @@ impl DaemonMetrics {
             "limited_drop_events",
             "Dropped packets that were counted, but not reported one by one, because there were too many",
             limited_drop_events,
+        );
+        registry.register(
+            "cgroup_blind",
+            "1 while the cgroup mount lacks pods of this node, whose payload and failed requests are then not seen",
+            blind,
         );
         registry.register("probe_attached", "1 while the probe is attached", attached);
         registry.register(
@@ -164,6 +172,10 @@ impl DaemonMetrics {
         if !attached {
             self.off.get_or_create(&MissingProbeLabels { probe, without }).set(1);
         }
+    }
+
+    pub fn set_blind(&self, is_blind: bool) {
+        self.blind.set(is_blind.into());
     }
 
     pub fn set_probe_missed(&self, probe: &'static str, count: u64) {
