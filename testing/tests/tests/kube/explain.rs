@@ -148,7 +148,10 @@ async fn files_and_the_api_server_have_the_same_facts_and_answers() {
         let watch = ClusterWatch { streaming: compared % 2 == 0, ..cluster_watch() };
         let from_api = watch.read_once(&connection, READ_TIMEOUT).await.unwrap();
         assert!(from_api.unreadable.is_empty() && from_api.withheld.is_empty(), "{:?}", from_api.unreadable);
-        assert_eq!(by_name(&from_api.deltas), by_name(&from_file.deltas), "{}", file.display());
+        // Only files have the names of Secrets, because the role has no right to them.
+        let mut expected = by_name(&from_file.deltas);
+        assert!(expected.remove("synced Secret").is_some());
+        assert_eq!(by_name(&from_api.deltas), expected, "{}", file.display());
         assert_eq!(seniority(&from_api.deltas), seniority(&from_file.deltas), "{}", file.display());
         let questions = folder.join("calls.jsonl");
         let [by_api, by_file] = [&["--kube".into()][..], &["--facts".into(), file.clone().into_os_string()]]
