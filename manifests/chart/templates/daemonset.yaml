@@ -74,6 +74,9 @@ spec:
         {{- if .Values.events }}
         - --events
         {{- end }}
+        {{- if not (dig "dns" true .Values.AsMap) }}
+        - --dns=off
+        {{- end }}
         {{- if ne (.Values.istio.namespace | default "istio-system") "istio-system" }}
         - --istio-namespace={{ .Values.istio.namespace }}
         {{- end }}
