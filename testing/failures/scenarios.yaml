@@ -46,7 +46,7 @@
 - name: frozen-grpc-server
   server: {pod: {shareProcessNamespace: true, terminationGracePeriodSeconds: 5}}
   steps: [start call -grpc -timeout=3s 2x/stream?count=1 5s 4x/stream?count=1, call 1x/freeze]
-  reproduced: " 0 DC "
+  reproduced: " 0 DR "
   expect: no-answer/request-unread
 
 - name: frozen-tcp-server
