@@ -213,6 +213,15 @@ impl RecordStream {
         }
     }
 
+    /// Makes the stream return both nodes' reports of a connection, as a stream of journals or tapes does.
+    pub(crate) fn keep_both_reports(&mut self) {
+        if let Self::AllNodes(stream) = self {
+            stream.merger.keeps_both = true;
+        } else if let Self::Store(stream) = self {
+            stream.merger.keeps_both = true;
+        }
+    }
+
     /// Returns a message for each node that has been missing so far.
     pub(crate) fn missing_nodes(&self) -> Vec<String> {
         if let Self::AllNodes(stream) = self { stream.missing.values().cloned().collect() } else { Vec::new() }

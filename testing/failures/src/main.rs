@@ -20,7 +20,6 @@ use crate::trial::Trial;
 /// Provoke failed requests, and check what `why` reports
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask cluster test-failures")]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 struct Options {
     /// Run only these scenarios of testing/failures/scenarios.yaml [default: all]
     scenarios: Vec<String>,

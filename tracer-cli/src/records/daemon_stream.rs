@@ -53,7 +53,7 @@ pub(crate) struct DaemonStream {
 pub(crate) struct AllNodesStream {
     /// Messages with the name of their node.
     messages: Receiver<(String, NodeMessage)>,
-    merger: ReportMerger,
+    pub(super) merger: ReportMerger,
     ready: VecDeque<SourceLine>,
     nodes: usize,
     /// The nodes that have not sent their whole backlog yet.

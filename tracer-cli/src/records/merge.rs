@@ -21,6 +21,8 @@ type SortKey = (i128, u64);
 
 #[derive(Debug, Default)]
 pub(super) struct ReportMerger {
+    /// Whether the reader joins the two reports of a connection itself.
+    pub(super) keeps_both: bool,
     waiting: BTreeMap<SortKey, SourceLine>,
     /// The keys of waiting records, by their `Record::handshake`. That field identifies a TCP connection, and has the
     /// same value in the reports of both nodes.
@@ -38,7 +40,8 @@ impl ReportMerger {
     pub(super) fn add(&mut self, line: SourceLine) {
         self.arrival_count += 1;
         let key = (sort_time(&line), self.arrival_count);
-        let Some(handshake) = line.record().and_then(shared_handshake).map(str::to_owned) else {
+        let Some(handshake) = line.record().and_then(shared_handshake).filter(|_| !self.keeps_both).map(str::to_owned)
+        else {
             self.waiting.insert(key, line);
             return;
         };

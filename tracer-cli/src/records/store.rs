@@ -53,7 +53,7 @@ pub(crate) struct StoreStream {
     body: Option<Incoming>,
     /// The beginning of a line whose end has not arrived.
     partial: Vec<u8>,
-    merger: ReportMerger,
+    pub(super) merger: ReportMerger,
     ready: VecDeque<SourceLine>,
     is_backlog_returned: bool,
 }

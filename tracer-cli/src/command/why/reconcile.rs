@@ -100,10 +100,10 @@ fn find_counterparts(series: &[Series]) -> Vec<Vec<Counterpart>> {
 }
 
 /// Returns whether two series about one server can have the same requests. Two reports of a flow without failed
-/// requests are left alone: `ReportMerger` matches them exactly, by their handshake.
+/// requests are left alone: they are matched exactly by their handshake, unless the connect failed.
 pub(super) fn is_same_call(source: &Series, destination: &Series) -> bool {
     let client = destination.client_ip;
-    (source.key.has_failure || destination.key.has_failure)
+    (source.key.has_failure || destination.key.has_failure || destination.is_only_syn)
         && (client.is_unspecified() || client == source.client_ip)
         && source.key.problem.traffic == destination.key.problem.traffic
         && source.server_pod.as_ref().zip(destination.server_pod.as_ref()).is_none_or(|(one, other)| one == other)

@@ -174,6 +174,8 @@ async fn read_records(
     let request =
         ObserveRequest { backlog: Backlog::All, follow: false, texts, status: true, since: Some(range.since) };
     let mut stream = RecordStream::open_for(&with_range(source.records, range), request, subject.likely_pods()).await?;
+    // Each report has a part: the client's node knows the route, and a gateway's node the backends.
+    stream.keep_both_reports();
     // With `--all-nodes`, progress messages show rejected flows while some nodes have not answered yet. Limit these
     // messages to the flows of the subject.
     let wanted = subject.clone();

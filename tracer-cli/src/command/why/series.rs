@@ -43,6 +43,8 @@ pub(super) struct Series {
     pub(super) pod_port: Option<u16>,
     pub(super) has_sidecar_client: bool,
     pub(super) has_gateway_client: bool,
+    /// Whether the node saw only a SYN, so that no handshake identifies the connection.
+    pub(super) is_only_syn: bool,
     /// Whether the client's proxy may have repeated such a request, so that it did not fail for the client.
     pub(super) can_be_retried: bool,
     /// Whether a record shows that the calls use HTTP.
@@ -180,6 +182,7 @@ impl Series {
         let client = record.client.namespace.as_ref().zip(record.client.workload.as_ref());
         let has_error = record.failure.as_ref().is_some_and(|own| own.status >= Some(400) || own.grpc_status.is_some());
         Self {
+            is_only_syn: record.client.unconfirmed,
             has_gateway_client: record.client.mesh == "gateway",
             has_sidecar_client: record.client.mesh == "sidecar",
             can_be_retried: (has_error
