@@ -16,7 +16,7 @@ use tracer_recording::tape::TapeReader;
 const WITHOUT_TAPE: [&str; 1] = ["oom-kill"];
 
 /// The scenarios in which the client's node sees only a client that gives up. The server's node must count them.
-const ONLY_AT_THE_SERVER: [&str; 2] = ["conntrack-lost", "mtu-black-hole"];
+const ONLY_AT_THE_SERVER: [&str; 3] = ["conntrack-lost", "frozen-tcp-server", "mtu-black-hole"];
 
 /// The scenarios in which the client's proxy makes three attempts. The server's node cannot recognize a retry.
 const RETRIED: [&str; 2] = ["certificate-expired", "stale-endpoints"];
