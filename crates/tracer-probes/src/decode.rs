@@ -542,7 +542,7 @@ mod tests {
     #[test]
     fn rejects_malformed_records() {
         assert_eq!(decode(&[0; 87]), Err(DecodeError::Header(87)));
-        assert_eq!(decode(&RecordBuilder::new(9).0), Err(DecodeError::Kind(9)));
+        assert_eq!(decode(&RecordBuilder::new(kind::COUNT).0), Err(DecodeError::Kind(kind::COUNT)));
         let short = RecordBuilder::new(kind::CLOSE).u64(0).u64(0).0.clone();
         assert_eq!(decode(&short), Err(DecodeError::Body { kind: EventKind::Close, length: short.len() }));
         let too_long = RecordBuilder::new(kind::FIRST_BYTES).u32(direction::SENT).u32(u32::MAX).0.clone();

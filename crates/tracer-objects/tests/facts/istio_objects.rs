@@ -51,7 +51,7 @@ fn uses_the_defaults_of_istio_for_missing_settings() {
         limits: tracer_istio::mesh::facts::MeshLimits::default(),
         authorization_providers: Vec::new(),
     };
-    for config in ["accessLogFile: /dev/stdout", "outboundTrafficPolicy:", "# nothing", ""] {
+    for config in ["accessLogEncoding: JSON", "outboundTrafficPolicy:", "# nothing", ""] {
         assert_eq!(mesh_config(config), expected, "{config}");
     }
 }

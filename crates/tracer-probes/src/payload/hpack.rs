@@ -196,7 +196,9 @@ impl Field {
 impl Head<'_> {
     fn add(&mut self, field: Field) {
         match field {
-            Field::Other | Field::Authority => {}
+            Field::Other => {}
+            // A literal has set its value before. The static entry has none.
+            Field::Authority => self.authority = Some(self.authority.take().unwrap_or_default()),
             Field::Unknown(phrase) => (self.has_unknown, self.unnamed_phrase) = (true, self.unnamed_phrase.or(phrase)),
             Field::Status(0) | Field::GrpcStatus(None) => self.has_unknown = true,
             Field::Status(status) => self.status = self.status.or(Some(status)),

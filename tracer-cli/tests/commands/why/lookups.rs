@@ -19,7 +19,7 @@ fn lookup(second: u32, name: &str, result: &str) -> String {
 }
 
 fn ask(lines: &[String]) -> Value {
-    answer(&why(journal(lines).path(), &["shop/cart", "-o", "json"]))
+    answer(&why_at_end(journal(lines).path(), &["shop/cart", "-o", "json"]))
 }
 
 fn gaps(answer: &Value) -> Vec<&str> {
