@@ -117,7 +117,9 @@ fn failed_requests_are_counted_and_get_no_other_reason() {
             let truth = count_problems(replay(&tape, &[], false));
             for hidden in HIDDEN {
                 let found = count_problems(replay(&tape, hidden, true));
-                if found.0 != truth.0 || !found.1.is_subset(&truth.1) {
+                // Only the missing header tells Envoy's empty 403 from an application's (docs/failures.md#unseen).
+                let is_unknowable = scenario.file_name() == "upgrade-refused" && hidden.contains(&SERVICE_TIME);
+                if found.0 != if is_unknowable { 0 } else { truth.0 } || !found.1.is_subset(&truth.1) {
                     wrong.push(format!("{placement} {:?} {hidden:?}: {found:?}, not {truth:?}", scenario.file_name()));
                 }
             }
