@@ -107,6 +107,8 @@ fn select_inputs<'t>(inputs: &[InputLine<'t>], part: &TapePart, suffix: &str) ->
     let is_kept = |input: &&InputLine<'_>| match input.kind {
         "cluster" => input.text.contains(&namespace) || !input.text.contains(suffix) && is_shared(input.text),
         "clock" => true,
+        // A daemon names each cgroup only once. Without the node's own, the kubelet's health checks would have no owner.
+        "cgroup-owner" if !input.text.contains("\"pod\":\"") => true,
         _ if !part.time.contains(&input.at) => false,
         _ => {
             // All addresses of the lab are in 10.0.0.0/8. An input without one, such as a tick, concerns all scenarios.
