@@ -19,7 +19,8 @@ const WITHOUT_TAPE: [&str; 1] = ["oom-kill"];
 const ONLY_AT_THE_SERVER: [&str; 3] = ["conntrack-lost", "frozen-tcp-server", "mtu-black-hole"];
 
 /// The scenarios in which the client's proxy makes three attempts. The server's node cannot recognize a retry.
-const RETRIED: [&str; 2] = ["certificate-expired", "stale-endpoints"];
+const RETRIED: [&str; 4] =
+    ["certificate-expired", "stale-endpoints", "tls-to-plaintext-port", "tls-to-one-plaintext-port"];
 
 /// The scenario in which the gateway's one connection to the server is a rejected flow too.
 const WITH_REJECTED_BACKEND_FLOW: &str = "gateway-server-refuses";
@@ -86,7 +87,8 @@ fn check_tapes(placement: &str, scenario: &Scenario, tapes: &[&str]) {
         return assert!(problems().all(|record| record.reporter == "destination"), "the client saw none: {summary}");
     }
     let totals: Vec<u64> = counts.iter().map(|node| node.values().sum()).collect();
-    let witness = if ONLY_AT_THE_SERVER.contains(&name) { totals.len() - 1 } else { 0 };
+    // A gateway runs on the server's node, and only that node has its routes and its connections to the backend.
+    let witness = if ONLY_AT_THE_SERVER.contains(&name) || name.starts_with("gateway-") { totals.len() - 1 } else { 0 };
     assert_eq!(totals[witness], failed, "{} miscounts: {summary}", tapes[witness]);
     let attempts = if RETRIED.contains(&name) { 3 } else { 1 };
     assert!(totals.iter().all(|total| *total <= attempts * failed), "a node counts too many: {summary}");

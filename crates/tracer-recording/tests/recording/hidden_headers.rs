@@ -112,6 +112,10 @@ fn failed_requests_are_counted_and_get_no_other_reason() {
     for (placement, file) in [("one-node", "node.tape"), ("two-nodes", "client-node.tape")] {
         for scenario in fs::read_dir(data_folder().join("failures").join(placement)).unwrap() {
             let scenario = scenario.unwrap();
+            // Without the headers, only the routes show who wrote an empty 404, and only the gateway's node has them.
+            let is_at_gateway =
+                placement == "two-nodes" && scenario.file_name().to_string_lossy().starts_with("gateway-");
+            let file = if is_at_gateway { "server-node.tape" } else { file };
             let tape = zstd::decode_all(fs::File::open(scenario.path().join(file)).unwrap()).unwrap();
             let tape = String::from_utf8(tape).unwrap();
             let truth = count_problems(replay(&tape, &[], false));

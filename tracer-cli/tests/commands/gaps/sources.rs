@@ -94,10 +94,11 @@ fn the_suggested_time_range_closes_the_gap_and_has_the_last_record() {
     guard(&journal, flags).assert(0, &["no problems in 119 application flows"]);
 }
 
+/// The server's node alone has undetermined flows, but all their candidates work.
 #[test]
-fn the_report_of_the_client_settles_that_of_the_server() {
+fn flows_whose_candidates_all_work_pass_the_guard() {
     let [client, server] = two_tapes("control");
-    for (tapes, status, conclusion) in [("c s", 0, "clear"), ("s c", 0, "clear"), ("s", 1, "problems")] {
+    for (tapes, status, conclusion) in [("c s", 0, "clear"), ("s c", 0, "clear"), ("s", 0, "incomplete")] {
         let args = format!("observe --tape {tapes} --fail-on undetermined --allow-gaps node -o json --summary");
         let printed = run_command(&[("c", &client), ("s", &server)], &args);
         assert_eq!((printed.status, &parse(&printed)["conclusion"]), (status, &conclusion.into()), "{tapes}");

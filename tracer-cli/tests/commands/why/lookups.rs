@@ -46,7 +46,7 @@ fn only_a_later_success_of_the_same_name_ends_a_problem() {
 fn lookups_that_were_not_read_are_a_gap() {
     let healthy = record(&ROUTED);
     assert_eq!(ask(std::slice::from_ref(&healthy))["conclusion"], "clear");
-    let without_dns = ask(&[healthy.replace(r#""reads_dns":true,"#, "")]);
+    let without_dns = ask(&[healthy.replace(r#""reads_dns":true"#, r#""reads_dns":false"#)]);
     assert_eq!(gaps(&without_dns), ["DNS was not read on node n1, so look-ups may have failed"]);
     let flooded = ask(&[healthy, lookup(2, "", "unread")]);
     assert_eq!(gaps(&flooded), ["shop/cart-0 had more DNS questions without an address than the probes read"]);
