@@ -7,7 +7,7 @@ use aya_ebpf::helpers::generated::bpf_for_each_map_elem;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::Array;
 use aya_ebpf::programs::SkBuffContext;
-use tracer_common::dialogue::{AnswerBody, Dialogue, answer_state};
+use tracer_common::dialogue::{AnswerBody, Dialogue, TICK_SHIFT, answer_state};
 use tracer_common::{Event, MAX_FIRST_BYTES, direction, kind};
 
 use crate::live_sockets::TrackedSocket;
@@ -61,6 +61,11 @@ extern "C" fn take_step<S: Step>(
     // The verifier demands 0 or 1. LLVM would leave out the mask, because it knows more about the value.
     // SAFETY: a reference is valid.
     unsafe { (&raw const result).read_volatile() & 1 }
+}
+
+#[inline(always)]
+pub fn to_ticks(nanoseconds: u64) -> u32 {
+    (nanoseconds >> TICK_SHIFT) as u32 | 1
 }
 
 /// Returns the ticks between two times. If two CPUs read the clock in the same jiffy, `now` can be the earlier one.

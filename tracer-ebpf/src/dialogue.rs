@@ -3,10 +3,10 @@
 
 use aya_ebpf::helpers::generated::bpf_jiffies64;
 use aya_ebpf::programs::SkBuffContext;
-use tracer_common::dialogue::{Dialogue, TICK_SHIFT, crossing, protocol};
+use tracer_common::dialogue::{Dialogue, crossing, protocol};
 use tracer_common::direction::{RECEIVED, SENT};
 
-use crate::answers::{Payload, ticks_since};
+use crate::answers::{Payload, ticks_since, to_ticks};
 use crate::live_sockets::TrackedSocket;
 use crate::packet::{ReadPacket, TcpSegment, starts_http2};
 use crate::ring::{self, SharedWord};
@@ -27,11 +27,6 @@ fn coarse_ticks() -> u32 {
     let now = to_ticks(ring::now());
     CLOCK.write(u64::from(now) << 32 | u64::from(jiffy));
     now
-}
-
-#[inline(always)]
-pub fn to_ticks(nanoseconds: u64) -> u32 {
-    (nanoseconds >> TICK_SHIFT) as u32 | 1
 }
 
 /// Notes a segment with payload.

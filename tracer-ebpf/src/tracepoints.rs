@@ -8,8 +8,8 @@ use aya_ebpf::programs::BtfTracePointContext;
 use tracer_common::dialogue::StallBody;
 use tracer_common::{SynRetransmitBody, kind};
 
+use crate::answers::to_ticks;
 use crate::connection;
-use crate::dialogue;
 use crate::is_idle;
 use crate::kernel_structs::tcp_state::{CLOSE, ESTABLISHED, LISTEN, SYN_RECV, SYN_SENT};
 use crate::kernel_structs::{Sock, TcpSock};
@@ -228,7 +228,7 @@ fn report_stall(socket: &mut TrackedSocket, tcp: TcpSock) {
     const MIN_TICKS: u32 = 1900;
     const MAX_RETRANSMITS: u32 = 64;
     let at = ring::now();
-    let (now, sequence) = (dialogue::to_ticks(at), tcp.snd_una());
+    let (now, sequence) = (to_ticks(at), tcp.snd_una());
     if socket.stall.since == 0 || socket.stall.sequence != sequence {
         socket.stall = Stall { sequence, since: now, segments_received: tcp.segments_received(), retransmits: 0 };
     }

@@ -13,8 +13,7 @@ use tracer_common::dialogue::{WaitBody, protocol, reading, wait_stage};
 use tracer_common::direction::{RECEIVED, SENT};
 use tracer_common::{Event, kind};
 
-use crate::answers::{excess, open_requests, ticks_since};
-use crate::dialogue::to_ticks;
+use crate::answers::{excess, open_requests, ticks_since, to_ticks};
 use crate::is_idle;
 use crate::kernel_structs::read_progress;
 use crate::live_sockets::{self, BUSY, TrackedSocket};
