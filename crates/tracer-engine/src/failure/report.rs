@@ -131,12 +131,15 @@ fn unreported_share(case: &Case<'_>, finding: &Finding) -> Option<(Endpoint, u64
 
 pub(super) fn verdict(case: &Case<'_>, finding: &Finding) -> Verdict {
     let is_observed = finding.reason.is_some() && !finding.is_inferred;
+    // The probes can read the answer of a sidecar to another pod only if it is plaintext.
+    let is_plaintext = case.seen.role == SocketRole::Inbound && matches!(case.seen.sign, Sign::Answer(_));
+    let unpredicted = if is_plaintext { Security::None } else { Security::Unknown };
     Verdict {
         class: Class::Rejected,
         reason: finding.reason,
         causes: Causes::from_iter(finding.cause),
         kernel: finding.kernel.clone(),
-        security: predicted(case).map_or(Security::Unknown, |verdict| verdict.security),
+        security: predicted(case).map_or(unpredicted, |verdict| verdict.security),
         basis: if is_observed { Basis::Observed } else { Basis::Predicted },
         candidates: finding.candidates.clone(),
     }
