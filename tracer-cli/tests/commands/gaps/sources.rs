@@ -122,9 +122,9 @@ fn impact_needs_the_nodes_of_its_question_and_counts_their_flows_once() {
     let [client, server] = two_tapes("control");
     let route =
         super::istio("VirtualService", "server", "{hosts: [server], http: [{route: [{destination: {host: server}}]}]}")
-            .replace("shop", "control-run50820");
+            .replace("shop", "control-run26736");
     let files = [("c", &client[..]), ("s", &server), ("route.yaml", route.as_bytes())];
-    for question in ["--strict", "--network-policies control-run50820", "-f route.yaml"] {
+    for question in ["--strict", "--network-policies control-run26736", "-f route.yaml"] {
         for (tapes, lacks_node) in [("c", true), ("s", true), ("c s", false)] {
             let printed = run_command(&files, &format!("impact {question} --tape {tapes} -o json"));
             let answer = parse(&printed);
