@@ -212,6 +212,15 @@ impl SubjectFlows {
     /// Keeps one of the two reports of each connection between nodes. A rejection gives way only to another one. The
     /// destination's report gets the route of the source's.
     pub(super) fn merge_reports(&mut self) {
+        // Nodes that share a kernel can report the same side of one connection. The first node's report counts.
+        let series = &self.table.series;
+        let find_side = |flow: &LatestReport| Some((flow.handshake?, &series[flow.problem?.series].key.node));
+        let mut first_nodes = HashMap::new();
+        for (side, node) in self.flows.values().filter_map(find_side) {
+            let first = first_nodes.entry(side).or_insert(node);
+            *first = node.min(*first);
+        }
+        self.flows.retain(|_, flow| find_side(flow).is_none_or(|(side, node)| first_nodes[&side] == node));
         let of_side = |by_source: bool| {
             let flows = self.flows.iter().filter_map(|(id, flow)| Some((flow.handshake?, id)));
             flows.filter(move |((_, side), _)| *side == by_source).map(|((handshake, _), id)| (handshake, *id))
