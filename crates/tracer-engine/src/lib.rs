@@ -39,7 +39,8 @@ use network_policy::PolicyJudge;
 use record::{DropsRecord, FactsRecord, FlowEnd, FlowId, FlowOutcome, Record};
 use sidecar_address::{NetnsAddresses, is_call_to_sidecar_address};
 use socket::{
-    CgroupOwner, ConntrackFull, DropCount, DroppedSegment, KernelEvent, LookupEvent, Socket, SocketChange, SocketEvent,
+    CgroupOwner, ConntrackFull, DropCount, DroppedSegment, KernelEvent, LookupEvent, ShedEvent, Socket, SocketChange,
+    SocketEvent,
 };
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -90,6 +91,8 @@ pub enum Input {
     ConntrackFull(ConntrackFull),
     /// DNS look-ups have failed, or work again. The event comes seconds after them.
     Lookup(LookupEvent),
+    /// A container is past its budget, so some of its sockets or failures have no events.
+    Shed(ShedEvent),
     /// A change of the cluster that became known at `at`.
     Facts {
         at: Ktime,
@@ -178,6 +181,7 @@ impl From<KernelEvent> for Input {
             KernelEvent::CgroupOwner(owner) => Input::CgroupOwner(owner),
             KernelEvent::ConntrackFull(full) => Input::ConntrackFull(full),
             KernelEvent::Lookup(event) => Input::Lookup(event),
+            KernelEvent::Shed(event) => Input::Shed(event),
         }
     }
 }
@@ -253,6 +257,7 @@ impl Engine {
                 self.advance(event.at, emit);
                 self.judge_lookup(event.into(), self.now, false, emit);
             }
+            Input::Shed(event) => self.advance(event.at, emit),
             Input::DropCount(DropCount { at, reason, between, count }) => {
                 self.advance(at, emit);
                 let identity = |ip| self.index.resolve(ip, at);

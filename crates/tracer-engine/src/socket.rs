@@ -2,10 +2,12 @@
 
 mod dialogue;
 mod lookup;
+mod shed;
 
 pub use crate::replies::ResponseBody;
 pub use dialogue::{Answer, AnswerError, Crossing, Dialogue, Millis, Protocol, Stall, Unfinished, Wait, WaitStage};
 pub use lookup::{Lookup, LookupEvent, LookupResult};
+pub use shed::{SHED_MARKER_PERIOD, ShedCounts, ShedEvent};
 pub use tracer_istio::net::CgroupOwner;
 
 use smallvec::SmallVec;
@@ -21,6 +23,7 @@ pub enum KernelEvent {
     CgroupOwner(CgroupOwner),
     ConntrackFull(ConntrackFull),
     Lookup(LookupEvent),
+    Shed(ShedEvent),
 }
 
 /// The node's conntrack table has just dropped packets, because it was full.
@@ -50,6 +53,7 @@ impl KernelEvent {
             KernelEvent::CgroupOwner(owner) => owner.at,
             KernelEvent::ConntrackFull(full) => full.at,
             KernelEvent::Lookup(event) => event.at,
+            KernelEvent::Shed(event) => event.at,
         }
     }
 }

@@ -84,6 +84,7 @@ fn cgroups_of(events: &[KernelEvent]) -> impl Iterator<Item = CgroupId> {
     events.iter().filter_map(|event| match event {
         KernelEvent::Socket(event) => Some(event.socket.owner.cgroup),
         KernelEvent::Lookup(event) => Some(event.socket.owner.cgroup),
+        KernelEvent::Shed(event) => Some(event.cgroup),
         KernelEvent::Dropped(_)
         | KernelEvent::DropCount(_)
         | KernelEvent::CgroupOwner(_)

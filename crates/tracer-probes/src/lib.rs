@@ -60,6 +60,9 @@ pub struct ProbeConfig {
     /// Number of open sockets that can always be tracked. The probes' maps often have room for more sockets, but this
     /// is not guaranteed. `EventCounts::untracked` counts the sockets that do not fit.
     pub max_sockets: u32,
+    /// The connections a second that the probes describe for one container. They only count further healthy ones.
+    /// `None`: they do so only while the ring buffer has a backlog.
+    pub pod_budget: Option<u32>,
     /// Whether to keep tracked sockets in an array. This needs a kernel whose JIT has compare-and-swap. If false, a
     /// hash map is used instead, which costs more processor time.
     pub array: bool,
@@ -140,6 +143,7 @@ impl Default for ProbeConfig {
             cgroup2: None,
             ring_bytes: 4 << 20,
             max_sockets: 65_536,
+            pod_budget: Some(2000),
             array: requirements::has_compare_and_swap(),
             scope: Vec::new(),
             node_cgroups: None,

@@ -5,12 +5,14 @@
 
 mod dialogue;
 mod lookup;
+mod shed;
 
 use super::TapeInput;
 use dialogue::{Answer, Dialogue, Stall, Wait};
 use jiff::Timestamp;
 use lookup::LookupLine;
 use serde::{Deserialize, Serialize};
+use shed::ShedLine;
 use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
 use tracer_engine::socket::{
@@ -27,6 +29,7 @@ pub(super) enum TapeLine<'a> {
     Dropped(DroppedLine),
     DropCount(DropCountLine),
     Lookup(LookupLine),
+    Shed(ShedLine),
     CgroupOwner {
         at: u64,
         cgroup: u64,
@@ -61,6 +64,7 @@ impl<'a> From<&'a TapeInput> for TapeLine<'a> {
             TapeInput::Kernel(KernelEvent::Dropped(dropped)) => TapeLine::Dropped(dropped.into()),
             TapeInput::Kernel(KernelEvent::DropCount(count)) => TapeLine::DropCount(count.into()),
             TapeInput::Kernel(KernelEvent::Lookup(event)) => TapeLine::Lookup(event.into()),
+            TapeInput::Kernel(KernelEvent::Shed(event)) => TapeLine::Shed(event.into()),
             TapeInput::Kernel(KernelEvent::CgroupOwner(CgroupOwner { at, cgroup, pod })) => {
                 TapeLine::CgroupOwner { at: at.0, cgroup: cgroup.0, pod: pod.clone() }
             }
@@ -84,6 +88,7 @@ impl TapeLine<'_> {
             TapeLine::Dropped(dropped) => TapeInput::Kernel(KernelEvent::Dropped(dropped.into())),
             TapeLine::DropCount(count) => TapeInput::Kernel(KernelEvent::DropCount(count.into())),
             TapeLine::Lookup(line) => TapeInput::Kernel(KernelEvent::Lookup(line.into())),
+            TapeLine::Shed(line) => TapeInput::Kernel(KernelEvent::Shed(line.into())),
             TapeLine::CgroupOwner { at, cgroup, pod } => {
                 let owner = CgroupOwner { at: Ktime(at), cgroup: CgroupId(cgroup), pod };
                 TapeInput::Kernel(KernelEvent::CgroupOwner(owner))

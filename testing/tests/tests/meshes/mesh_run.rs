@@ -420,6 +420,7 @@ fn is_visible_to(input: &TapeInput, on_node: &[&PodNetns], pods: &[PodNetns]) ->
     let is_on_node = |netns: NetNs| on_node.iter().any(|pod| pod.netns == netns);
     match input {
         TapeInput::Kernel(KernelEvent::Socket(event)) => is_on_node(event.socket.owner.netns),
+        TapeInput::Kernel(KernelEvent::Shed(event)) => is_on_node(event.netns),
         TapeInput::Kernel(KernelEvent::Dropped(dropped)) => {
             is_on_node(dropped.netns) || pods.iter().all(|other| other.is_node || dropped.netns != other.netns)
         }
