@@ -3,6 +3,7 @@
 use super::app_signs::{AppConduct, AppSign};
 use super::case::{Case, SLACK};
 use super::finding::{Finding, Time};
+use super::patience::IDLE_STREAM;
 use super::sign::{Ending, Sighting, Sign, Unanswered, has_request_size};
 use super::{FailureTracker, connects, cuts, lifecycle, network};
 use crate::flow::{Side, SocketRole, SocketView};
@@ -16,7 +17,7 @@ use tracer_istio::mesh::index::Index;
 use tracer_istio::verdict::{Cause, Reason};
 use tracer_istio::walk::outcome::Component;
 
-/// An HTTP/1 request that has waited this long is a gap, unless its client is known for long polls.
+/// A request that has waited this long is a gap, unless its client is known for long polls.
 const VERY_LONG: Duration = Duration::from_secs(110);
 /// How long a proxy can hold a request before the application gets it.
 const ON_THE_WAY: Duration = Duration::from_secs(2);
@@ -80,8 +81,11 @@ impl FailureTracker {
                 if is_timeout || seen.is_reported_by_its_flow() {
                     return None;
                 }
-                let count = self.patience.note_give_up(&seen, waited, dialogue.protocol)?;
-                Some(Sighting { count, ..seen })
+                if let Some(count) = self.patience.note_give_up(&seen, waited, dialogue.protocol) {
+                    return Some(Sighting { count, ..seen });
+                }
+                let is_gap = dialogue.protocol == Protocol::Http2 && waited >= IDLE_STREAM;
+                (is_gap && !self.patience.has_long_polls(&seen)).then(|| new(Sign::Unknown(GapKind::LongWait), 0))
             }
             WaitStage::Waiting | WaitStage::StillWaiting => {
                 if find_reading(&self.knowledge(index).case(&seen, payload, seen.at), AppConduct::LeftUnread).is_some()
@@ -91,7 +95,7 @@ impl FailureTracker {
                     self.patience.note_counted(&seen);
                     return Some(seen);
                 }
-                let is_gap = dialogue.protocol == Protocol::Http1 && waited >= VERY_LONG;
+                let is_gap = is_http && waited >= VERY_LONG;
                 (is_gap && !self.patience.has_long_polls(&seen)).then(|| new(Sign::Unknown(GapKind::LongWait), 0))
             }
         }

@@ -47,8 +47,8 @@ const MIN_WAIT: Duration = Duration::from_millis(80);
 const SLOW: Duration = Duration::from_millis(950);
 /// A single HTTP/1 request has failed after this wait. It is a timeout of ten seconds, less the time to connect.
 const LASTING: Duration = Duration::from_millis(9500);
-/// An HTTP/2 request that waits this long is taken for a stream whose server has had nothing to say.
-const IDLE_STREAM: Duration = Duration::from_secs(55);
+/// An HTTP/2 request that waits this long may be a stream whose server has had nothing to say.
+pub(super) const IDLE_STREAM: Duration = Duration::from_secs(55);
 /// Requests that end within this time end for one reason, such as the client's exit.
 const SAME_MOMENT: Duration = Duration::from_millis(50);
 const MEMORY: Duration = Duration::from_mins(5);

@@ -146,6 +146,18 @@ fn a_very_long_wait_is_a_gap_unless_such_waits_get_answers() {
 }
 
 #[test]
+fn a_grpc_call_that_waits_for_minutes_or_ends_after_one_is_a_gap() {
+    for (stage, waited) in [(WaitStage::Waiting, 120_000), (WaitStage::GivenUp, 60_000)] {
+        let mut waits = Waits::new(Protocol::Http2);
+        waits.scene.lab.wire.advance(120 * SECOND);
+        waits.report(waits.app.client, stage, waited, None);
+        let record = waits.scene.only_failure(&BOTH);
+        let gap = record.failure.as_ref().and_then(|failure| failure.gap);
+        assert_eq!((gap, count(&record)), (Some(GapKind::LongWait), 0), "{stage:?}");
+    }
+}
+
+#[test]
 fn statuses_that_cannot_be_read_are_a_gap() {
     let mut waits = Waits::new(Protocol::Http2);
     for _ in 0..5 {
