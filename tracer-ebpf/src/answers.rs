@@ -7,18 +7,20 @@ use aya_ebpf::helpers::generated::bpf_for_each_map_elem;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::Array;
 use aya_ebpf::programs::SkBuffContext;
+use tracer_common::budget::shed;
 use tracer_common::dialogue::{AnswerBody, Dialogue, TICK_SHIFT, answer_state};
 use tracer_common::{Event, MAX_FIRST_BYTES, direction, kind};
 
+use crate::budget;
 use crate::live_sockets::TrackedSocket;
-use crate::packet::{ReadPacket, TcpSegment};
+use crate::packet::{PayloadSpan, read_words};
 use crate::ring::{self, EventContext};
 
 /// A segment with new payload, and its socket.
 pub struct Payload<'a> {
     pub ctx: &'a SkBuffContext,
     pub socket: &'a mut TrackedSocket,
-    pub segment: TcpSegment,
+    pub segment: PayloadSpan,
     pub direction: u32,
     /// The time in ticks.
     pub now: u32,
@@ -99,10 +101,15 @@ impl Payload<'_> {
         self.direction != direction::SENT || !(is_loopback(&info.local) || is_loopback(&info.remote))
     }
 
-    /// Reads N bytes that begin `at` bytes into the payload. A position just below 0 is in the TCP header.
+    /// Reads up to 16 bytes that begin `at` bytes into the payload. A position just below 0 is in the TCP header.
     #[inline(always)]
-    pub fn read<const N: usize>(&self, at: u32) -> Option<[u8; N]> {
-        self.ctx.read_bytes(self.segment.offset.wrapping_add(at))
+    pub fn read(&self, at: u32, length: u32) -> Option<[u64; 2]> {
+        read_words(self.ctx, self.segment.offset.wrapping_add(at), length)
+    }
+
+    #[inline(always)]
+    pub fn read_byte(&self, at: u32) -> Option<u8> {
+        self.ctx.load(self.segment.offset.wrapping_add(at) as usize).ok()
     }
 
     #[inline(always)]
@@ -135,8 +142,11 @@ impl Payload<'_> {
 
     /// Emits an answer with `length` bytes from the position `at`, or with the first `MAX_FIRST_BYTES` of them.
     #[inline(always)]
-    pub fn emit(&self, body: AnswerBody, at: u32, length: u32) {
-        let bytes = TcpSegment { offset: self.segment.offset + at, length, ..self.segment };
+    pub fn emit(&mut self, body: AnswerBody, at: u32, length: u32) {
+        if !budget::admit(self.socket, if body.status == 0 { shed::UNREAD } else { shed::ERROR_ANSWERS }) {
+            return;
+        }
+        let bytes = PayloadSpan { offset: self.segment.offset + at, length, ..self.segment };
         if length <= TINY_ANSWER as u32 {
             self.emit_sized::<TINY_ANSWER>(body, bytes);
         } else if length <= SHORT_ANSWER as u32 {
@@ -147,7 +157,7 @@ impl Payload<'_> {
     }
 
     #[inline(always)]
-    fn emit_sized<const N: usize>(&self, body: AnswerBody, bytes: TcpSegment) {
+    fn emit_sized<const N: usize>(&self, body: AnswerBody, bytes: PayloadSpan) {
         let context = EventContext { at: ring::now(), cookie: self.socket.cookie, socket: &self.socket.info };
         context.emit_with::<AnswerRecord<N>>(kind::ANSWER, |record| {
             // SAFETY: `record` points at a reserved record of this very type; `copy` writes at most N bytes.

@@ -1,14 +1,15 @@
 //! Follows a connection after its first bytes: who spoke when, who closed first, and whether payload missed a closing
 //! peer. This runs for every packet with payload, so it reads payload only where a protocol or a message can begin.
 
+use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::helpers::generated::bpf_jiffies64;
 use aya_ebpf::programs::SkBuffContext;
 use tracer_common::dialogue::{Dialogue, crossing, protocol};
 use tracer_common::direction::{RECEIVED, SENT};
 
 use crate::answers::{Payload, ticks_since, to_ticks};
-use crate::live_sockets::TrackedSocket;
-use crate::packet::{ReadPacket, TcpSegment, starts_http2};
+use crate::live_sockets::{TrackedSocket, argument};
+use crate::packet::{PayloadSpan, TcpSegment, read_words, starts_http2};
 use crate::ring::{self, SharedWord};
 use crate::{http1, http2, waits};
 
@@ -43,6 +44,7 @@ pub fn follow_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: 
         return;
     }
     socket.reader.expected[index] = end;
+    socket.reader.bytes[index] += u64::from(if is_first { segment.length } else { end.wrapping_sub(expected) });
     if socket.dialogue.protocol == protocol::TLS && !is_first && is_tls_alert(segment.length) {
         return;
     }
@@ -58,25 +60,59 @@ pub fn follow_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: 
     if socket.dialogue.protocol < protocol::HTTP1 {
         return;
     }
-    let flags = hide(u32::from(begins_turn) | u32::from(is_in_order) << 1 | u32::from(is_first) << 2);
-    let (sequence, offset, length) = (hide(segment.sequence), hide(segment.offset), hide(segment.length));
-    let (segment, now) = (TcpSegment { sequence, offset, length, ..segment }, hide(now));
-    let mut payload = Payload { ctx, socket, segment, direction, now, begins_turn: flags & 1 != 0 };
-    if payload.socket.dialogue.protocol == protocol::HTTP1 {
-        http1::follow(&mut payload, flags & 2 != 0);
-    } else {
-        http2::follow(&mut payload, flags & 2 != 0, flags & 4 != 0);
-    }
+    let flags = u32::from(begins_turn) * BEGINS_TURN | u32::from(is_in_order) * IN_ORDER | u32::from(is_first) * FIRST;
+    let place = u64::from(segment.offset) << 32 | u64::from(segment.length);
+    let follow = if direction == SENT { follow_sent_http } else { follow_received_http };
+    follow(ctx.skb.skb, socket, segment.sequence, place, flags);
 }
 
-/// Always 0, which the verifier cannot know.
-static ZERO: SharedWord = SharedWord::new(0);
+const BEGINS_TURN: u32 = 1;
+const IN_ORDER: u32 = 2;
+const FIRST: u32 = 4;
 
-/// Returns the same number, but the verifier forgets what it knew of it. Linux 6.1 would check the loops of HTTP again for
-/// each range of each value that the paths before them have found.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn follow_sent_http(
+    packet: *mut __sk_buff,
+    socket: *mut TrackedSocket,
+    sequence: u32,
+    place: u64,
+    flags: u32,
+) -> u32 {
+    argument(socket)
+        .map_or(0, |socket| follow_http(&SkBuffContext::new(packet), socket, (sequence, place, flags), SENT))
+}
+
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn follow_received_http(
+    packet: *mut __sk_buff,
+    socket: *mut TrackedSocket,
+    sequence: u32,
+    place: u64,
+    flags: u32,
+) -> u32 {
+    argument(socket)
+        .map_or(0, |socket| follow_http(&SkBuffContext::new(packet), socket, (sequence, place, flags), RECEIVED))
+}
+
+/// `place` has the payload's offset in its upper half, and its length in the lower one.
 #[inline(always)]
-fn hide(value: u32) -> u32 {
-    value ^ ZERO.read() as u32
+fn follow_http(
+    ctx: &SkBuffContext,
+    socket: &mut TrackedSocket,
+    (sequence, place, flags): (u32, u64, u32),
+    direction: u32,
+) -> u32 {
+    let segment = PayloadSpan { sequence, offset: (place >> 32) as u32, length: place as u32 };
+    let (now, protocol) = (socket.dialogue.spoke_at, socket.dialogue.protocol);
+    let mut payload = Payload { ctx, socket, segment, direction, now, begins_turn: flags & BEGINS_TURN != 0 };
+    if protocol == protocol::HTTP1 {
+        http1::follow(&mut payload, flags & IN_ORDER != 0);
+    } else {
+        http2::follow(&mut payload, flags & IN_ORDER != 0, flags & FIRST != 0);
+    }
+    payload.socket.dialogue.answer_part.into()
 }
 
 /// Returns whether a segment has the length of one encrypted alert, in TLS 1.3 or with the usual ciphers of TLS 1.2. The
@@ -116,20 +152,24 @@ fn note_turn(dialogue: &mut Dialogue, length: u32, direction: u32, now: u32) -> 
 /// the protocol, and a request also shows which side is the client.
 #[inline(always)]
 fn detect_protocol(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: TcpSegment, direction: u32) {
-    let is_from_start = socket.opened != 0;
-    let bytes: [u8; 10] =
-        if segment.length >= 10 { ctx.read_bytes(segment.offset).unwrap_or([0; 10]) } else { [0; 10] };
-    let is_http2_start = is_from_start && segment.length >= 9 && starts_http2_at(ctx, segment.offset);
-    let found = match bytes {
+    // The programs can be attached to the cgroup of an unread socket at any time.
+    let is_from_start = socket.opened != 0 && !(socket.is_unread() && socket.payload_state == [0; 2]);
+    let [first, second] = if segment.length >= 10 {
+        read_words(ctx, segment.offset, 10).unwrap_or([0; 2])
+    } else if segment.length == 9 && is_from_start {
+        read_words(ctx, segment.offset, 9).filter(|words| starts_http2(*words)).unwrap_or([0; 2])
+    } else {
+        [0; 2]
+    };
+    let is_http2_start = is_from_start && starts_http2([first, second]);
+    let found = match (first.to_le_bytes(), second as u8, (second >> 8) as u8) {
         _ if is_http2_start => protocol::HTTP2,
-        [0x16 | 0x17, 3, 0..=4, ..] => protocol::TLS,
-        [a, b, c, d, ..] if http1::is_method([a, b, c, d]) => protocol::HTTP1,
+        ([0x16 | 0x17, 3, 0..=4, ..], ..) => protocol::TLS,
+        _ if http1::is_method(first as u32) => protocol::HTTP1,
         // The request arrived before the socket existed (trap 18).
-        [b'H', b'T', b'T', b'P', ..] if is_from_start => protocol::HTTP1,
+        _ if is_from_start && first as u32 == u32::from_le_bytes(*b"HTTP") => protocol::HTTP1,
         // HEADERS with END_HEADERS on a client's stream, whose first field is a method or scheme of HPACK's static table.
-        [0, _, _, 1, 4 | 5, _, _, _, stream, 0x82 | 0x83 | 0x86] if !is_from_start && stream & 1 == 1 => {
-            protocol::HTTP2
-        }
+        ([0, _, _, 1, 4 | 5, ..], stream, 0x82 | 0x83 | 0x86) if !is_from_start && stream & 1 == 1 => protocol::HTTP2,
         _ if is_from_start => protocol::OPAQUE,
         _ => return,
     };
@@ -143,11 +183,6 @@ fn detect_protocol(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: Tcp
             socket.dialogue.client = direction as u8 + 1;
         }
     }
-}
-
-#[inline(always)]
-fn starts_http2_at(ctx: &SkBuffContext, offset: u32) -> bool {
-    ctx.read_bytes::<9>(offset).is_some_and(|bytes| starts_http2(&bytes))
 }
 
 /// Notes a FIN, if it is the first one.

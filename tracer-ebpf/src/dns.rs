@@ -1,4 +1,4 @@
-//! The programs on the root cgroup that read the DNS questions of pods, and their answers (`docs/dns.md`).
+//! The programs that read the DNS questions of pods, and their answers (`docs/dns.md`).
 //!
 //! A question waits in a map. An answer with an address removes it, and usually causes nothing else. Any other answer
 //! is a *miss*, and goes to a ring of its own, which the daemon reads once a second. So does the next success of each
@@ -8,14 +8,14 @@
 
 mod message;
 
-use aya_ebpf::EbpfContext;
 use aya_ebpf::bindings::{BPF_ANY, BPF_F_NO_PREALLOC, BPF_NOEXIST, BPF_RB_NO_WAKEUP};
 use aya_ebpf::helpers::generated::{
     bpf_get_socket_cookie, bpf_get_socket_uid, bpf_skb_ancestor_cgroup_id, bpf_skb_cgroup_id,
 };
 use aya_ebpf::macros::{cgroup_skb, map};
-use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray, RingBuf};
+use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray, ProgramArray, RingBuf};
 use aya_ebpf::programs::SkBuffContext;
+use aya_ebpf::{EbpfContext, Global};
 use tracer_common::dns::{
     DnsClient, DnsTry, NAME_BYTES, NameKey, NameState, PROXY_PORT, QUESTION_LIFETIME_NS, QuestionKey, SHORT_NAME_BYTES,
     budget, rcode, try_flags,
@@ -72,6 +72,34 @@ const MAX_LEVELS: i32 = 16;
 const SECOND: u64 = 1_000_000_000;
 /// How long a question for A, or an answer with an AAAA record, shows that a client makes do with this family.
 const FAMILY_MEMORY: u64 = 60 * SECOND;
+
+/// The two programs below. The programs of `first_bytes` jump to them, so that no other packet pays for a second program.
+#[map]
+static DNS_SENT: ProgramArray = ProgramArray::with_max_entries(1, 0);
+#[map]
+static DNS_RECEIVED: ProgramArray = ProgramArray::with_max_entries(1, 0);
+
+/// 0 if DNS is not read, or if this kernel allows no such jump. The two programs are then attached by themselves.
+#[unsafe(no_mangle)]
+static JUMPS_TO_DNS: Global<u32> = Global::new(0);
+
+/// Does not return for a DNS message.
+#[inline(always)]
+pub fn pass_on_sent(ctx: &SkBuffContext) {
+    if JUMPS_TO_DNS.load() != 0 && Transport::parse(ctx).is_some_and(|ports| is_dns_port(ports.destination_port)) {
+        // SAFETY: both programs have the same type of context.
+        unsafe { DNS_SENT.tail_call(ctx, 0) };
+    }
+}
+
+#[inline(always)]
+pub fn pass_on_received(ctx: &SkBuffContext) {
+    let is_dns = |ports: Transport| is_dns_port(ports.source_port) || is_server_port(ports.destination_port);
+    if JUMPS_TO_DNS.load() != 0 && Transport::parse(ctx).is_some_and(is_dns) {
+        // SAFETY: as above.
+        unsafe { DNS_RECEIVED.tail_call(ctx, 0) };
+    }
+}
 
 #[cgroup_skb(egress)]
 pub fn dns_sent(ctx: SkBuffContext) -> i32 {

@@ -4,7 +4,7 @@
 use core::ffi::c_void;
 
 use aya_ebpf::Global;
-use aya_ebpf::bindings::{BPF_ANY, BPF_NOEXIST};
+use aya_ebpf::bindings::{__sk_buff, BPF_ANY, BPF_NOEXIST};
 use aya_ebpf::macros::{btf_tracepoint, map};
 use aya_ebpf::maps::{LruHashMap, PerCpuArray};
 use aya_ebpf::programs::{BtfTracePointContext, SkBuffContext};
@@ -34,7 +34,7 @@ static KFREE_SKB__ARGUMENTS: Global<u32> = Global::new(ABSENT);
 pub fn kfree_skb(ctx: BtfTracePointContext) -> i32 {
     let reason: u32 = ctx.arg(2);
     // Harmless drops include the last ACK of a healthy close (trap 5 in `docs/kernel.md`).
-    if is_idle() || is_harmless(reason) {
+    if is_harmless(reason) || is_idle() {
         return 0;
     }
     let skb = SkBuff::new(ctx.arg(0));
@@ -88,9 +88,15 @@ fn has_receiver_argument() -> bool {
 #[inline(always)]
 pub fn report_listen_overflow(ctx: &SkBuffContext, sk: *mut c_void) {
     let Some(listener) = Sock::from_cgroup_context(sk) else { return };
-    if !listener.is_accept_queue_full() {
-        return;
+    if listener.is_accept_queue_full() {
+        report_rejected_syn(ctx.skb.skb, listener);
     }
+}
+
+/// It has a stack frame of its own, so that it does not take the room of the loops in `http1` and `http2`.
+#[inline(never)]
+fn report_rejected_syn(packet: *mut __sk_buff, listener: Sock) {
+    let ctx = &SkBuffContext::new(packet);
     let Some(header) = SegmentHeader::parse(ctx) else { return };
     let syn = u32::from(header.flags) & (tcp_flags::SYN | tcp_flags::ACK | tcp_flags::RST) == tcp_flags::SYN;
     if syn && scope::has_socket(listener, &header.source, &header.destination) {
@@ -134,6 +140,10 @@ const SECOND_NS: u64 = 1_000_000_000;
 #[inline(always)]
 fn report_drop(header: &SegmentHeader, reason: u32, cookie: u64, read_owner: impl FnOnce(&mut SocketInfo)) {
     count_drop(header, reason);
+    // A quiet connect is counted or sampled as a whole. Its drop would get a record of its own.
+    if scope::find_connect(header) & scope::syn::QUIET != 0 {
+        return ring::increment(counter::RATE_LIMITED);
+    }
     let mut socket = SocketInfo {
         cgroup: 0,
         netns: 0,

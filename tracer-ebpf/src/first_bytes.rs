@@ -1,9 +1,8 @@
-//! The eBPF programs that are attached to the root cgroup. They report the first payload of each socket in each
-//! direction, and pass all payload on to the module `dialogue`.
+//! The eBPF programs on the packets of pods. They report the first payload of each socket in each direction, and pass all
+//! payload on to the module `dialogue`.
 //!
-//! Both programs let every packet pass. They see all packets of the node's sockets. So they also notice what other
-//! hooks miss: sockets whose opening was not reported (see the module `connection`), and SYNs that a full accept queue
-//! rejects (see the module `drops`).
+//! Both programs let every packet pass. They also notice what other hooks miss: sockets whose opening was not reported
+//! (see the module `connection`), and SYNs that a full accept queue rejects (see the module `drops`).
 
 use aya_ebpf::EbpfContext;
 use aya_ebpf::bindings::bpf_sock;
@@ -14,15 +13,12 @@ use tracer_common::direction::{self, CONTINUED};
 use tracer_common::{FirstBytesBody, MAX_FIRST_BYTES, kind, tcp_flags};
 
 use crate::connection::{self, EarlyPayload, TriggerPacket};
-use crate::dialogue;
-use crate::drops;
-use crate::is_idle;
 use crate::kernel_structs::Sock;
-use crate::kernel_structs::tcp_state::{ESTABLISHED, FIN_WAIT1, LISTEN};
+use crate::kernel_structs::tcp_state::{CLOSE, ESTABLISHED, FIN_WAIT1, LISTEN};
 use crate::live_sockets::{self, HTTP2_PREFACE_READ, PAYLOAD_DONE, TrackedSocket};
-use crate::packet::{FirstBytesRecord, TcpSegment, starts_http2};
+use crate::packet::{FirstBytesRecord, TcpSegment, read_words, starts_http2};
 use crate::ring::{self, EventContext};
-use crate::scope;
+use crate::{dialogue, dns, drops, is_idle, scope};
 
 const PASS: i32 = 1;
 
@@ -41,65 +37,103 @@ const MEDIUM: usize = 640;
 
 #[cgroup_skb(egress)]
 pub fn first_bytes_sent(ctx: SkBuffContext) -> i32 {
-    if is_idle() {
-        return PASS;
-    }
-    let Some(segment) = TcpSegment::parse(&ctx) else { return PASS };
-    // Most packets of short connections have no payload, and need no lookup. There are three exceptions: the SYN, the
-    // first FIN, and the last ACK of a handshake whose `connect` event was not reported.
-    if segment.length == 0 {
-        if segment.flags & (tcp_flags::SYN | tcp_flags::ACK) == tcp_flags::SYN {
-            if live_sockets::find(packet_cookie(&ctx)).is_some() {
-                scope::note_syn(segment.sequence);
-            }
-            return PASS;
+    if !is_idle() {
+        if let Some(segment) = TcpSegment::parse(&ctx) {
+            note_sent(&ctx, segment);
         }
-        let wanted = if segment.flags & tcp_flags::FIN == 0 { ESTABLISHED } else { FIN_WAIT1 };
-        if socket_state(&ctx) != wanted {
-            return PASS;
-        }
+        dns::pass_on_sent(&ctx);
     }
-    let cookie = packet_cookie(&ctx);
-    let Some(socket) = live_sockets::find(cookie).or_else(|| find_other(&ctx, cookie, segment.length != 0)) else {
-        return PASS;
-    };
-    if socket.is_opening() && (segment.length != 0 || segment.flags & tcp_flags::FIN == 0) {
-        let packet = match segment.length {
-            0 => TriggerPacket::SentWithoutPayload,
-            payload => TriggerPacket::Sent { payload },
-        };
-        recover_opening(&ctx, cookie, socket, packet);
-    }
-    dialogue::follow_ports(&mut socket.dialogue, segment);
-    follow(&ctx, socket, segment, direction::SENT);
     PASS
 }
 
 #[cgroup_skb(ingress)]
 pub fn first_bytes_received(ctx: SkBuffContext) -> i32 {
-    if is_idle() {
-        return PASS;
-    }
-    let Some(segment) = TcpSegment::parse(&ctx) else { return PASS };
-    if segment.length == 0 && segment.flags & (tcp_flags::SYN | tcp_flags::FIN) == 0 {
-        return PASS;
-    }
-    let state = socket_state(&ctx);
-    if state == LISTEN {
-        drops::report_listen_overflow(&ctx, packet_socket(&ctx).cast());
-        if segment.length != 0 {
-            EarlyPayload::store(&ctx, segment);
+    if !is_idle() {
+        if let Some(segment) = TcpSegment::parse(&ctx) {
+            note_received(&ctx, segment);
         }
-    } else if segment.length != 0 || state == ESTABLISHED {
-        let cookie = packet_cookie(&ctx);
-        if let Some(socket) = live_sockets::find(cookie).or_else(|| find_other(&ctx, cookie, false)) {
-            if socket.is_opening() && segment.length != 0 {
-                recover_opening(&ctx, cookie, socket, TriggerPacket::Received);
-            }
-            follow(&ctx, socket, segment, direction::RECEIVED);
-        }
+        dns::pass_on_received(&ctx);
     }
     PASS
+}
+
+#[inline(always)]
+fn note_sent(ctx: &SkBuffContext, segment: TcpSegment) {
+    // Most packets of short connections have no payload, and need no lookup. The exceptions are the SYN, the first FIN, a
+    // RST before the close, and the last ACK of a handshake whose `connect` event was not reported.
+    if segment.length == 0 {
+        if segment.flags & (tcp_flags::SYN | tcp_flags::ACK) == tcp_flags::SYN {
+            return note_syn(ctx, segment);
+        }
+        let (state, wanted) =
+            (socket_state(ctx), if segment.flags & tcp_flags::FIN == 0 { ESTABLISHED } else { FIN_WAIT1 });
+        if segment.flags & tcp_flags::RST != 0 {
+            return note_reset(ctx, state, direction::SENT);
+        }
+        if state != wanted {
+            return;
+        }
+    }
+    let cookie = packet_cookie(ctx);
+    let Some(socket) = live_sockets::find(cookie).or_else(|| find_other(ctx, cookie, segment.length)) else { return };
+    if socket.is_opening() && (segment.length != 0 || segment.flags & tcp_flags::FIN == 0) {
+        let packet = match segment.length {
+            0 => TriggerPacket::SentWithoutPayload,
+            payload => TriggerPacket::Sent { payload },
+        };
+        recover_connect(ctx, socket, packet);
+    }
+    dialogue::follow_ports(&mut socket.dialogue, segment);
+    follow(ctx, socket, segment, direction::SENT);
+}
+
+#[inline(always)]
+fn note_received(ctx: &SkBuffContext, segment: TcpSegment) {
+    if segment.length == 0 && segment.flags & (tcp_flags::SYN | tcp_flags::FIN | tcp_flags::RST) == 0 {
+        return;
+    }
+    let state = socket_state(ctx);
+    if state == LISTEN {
+        if segment.flags & tcp_flags::SYN != 0 {
+            scope::note_heard_syn(segment.sequence);
+            drops::report_listen_overflow(ctx, packet_socket(ctx).cast());
+        }
+        if segment.length != 0 {
+            EarlyPayload::store(ctx, segment);
+        }
+    } else if segment.flags & tcp_flags::RST != 0 {
+        note_reset(ctx, state, direction::RECEIVED);
+    } else if segment.length != 0 || state == ESTABLISHED {
+        let cookie = packet_cookie(ctx);
+        if let Some(socket) = live_sockets::find(cookie).or_else(|| find_other(ctx, cookie, 0)) {
+            if socket.is_opening() && segment.length != 0 {
+                recover_connect(ctx, socket, TriggerPacket::Received);
+            }
+            follow(ctx, socket, segment, direction::RECEIVED);
+        }
+    }
+}
+
+/// Keeps what a late report of a failed connect needs. NAT may have changed the packet's port, but not the socket's.
+#[inline(always)]
+fn note_syn(ctx: &SkBuffContext, segment: TcpSegment) {
+    if let Some(socket) = live_sockets::find(packet_cookie(ctx)) {
+        scope::note_sent_syn(segment.sequence, socket.is_quiet);
+        socket.next_sequence[direction::SENT as usize] = segment.sequence;
+        if let Some(tcp) = tcp_socket(ctx).map(Sock::into_tcp) {
+            socket.info.local_port = tcp.local_port();
+        }
+    }
+}
+
+#[inline(always)]
+fn note_reset(ctx: &SkBuffContext, state: i32, direction: u32) {
+    if state != CLOSE
+        && let Some(socket) = live_sockets::find(packet_cookie(ctx))
+    {
+        *if direction == direction::SENT { &mut socket.reset_sent } else { &mut socket.reset_received } = 1;
+        socket.closed_at = ring::now();
+    }
 }
 
 /// Handles a segment of a tracked socket.
@@ -114,19 +148,19 @@ fn follow(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: TcpSegment, 
     }
 }
 
-/// Looks for a socket that has no entry under its cookie, because it is older than the probes. If `may_adopt` is set,
-/// the probes start to track an established socket that they do not know at all.
+/// Looks for a socket that has no entry under its cookie. The probes start to track it if its accept was missed, or if it
+/// is `sending` payload, for which it holds its lock.
 #[inline(always)]
-fn find_other(ctx: &SkBuffContext, cookie: u64, may_adopt: bool) -> Option<&'static mut TrackedSocket> {
+fn find_other(ctx: &SkBuffContext, cookie: u64, sending: u32) -> Option<&'static mut TrackedSocket> {
     if live_sockets::is_skipped(cookie) {
         return None;
     }
     let sk = tcp_socket(ctx)?;
     let older = live_sockets::find_older(sk.address());
-    if older.is_some() || !may_adopt || i32::from(sk.state()) != ESTABLISHED {
+    if older.is_some() || sending == 0 && !connection::is_fresh_child(sk.into_tcp(), 0) {
         return older;
     }
-    connection::adopt_sender(cookie, sk);
+    connection::adopt_open(cookie, sk, sending);
     live_sockets::find(cookie)
 }
 
@@ -151,16 +185,15 @@ fn packet_cookie(ctx: &SkBuffContext) -> u64 {
 }
 
 #[inline(always)]
-fn recover_opening(ctx: &SkBuffContext, cookie: u64, socket: &mut TrackedSocket, packet: TriggerPacket) {
+fn recover_connect(ctx: &SkBuffContext, socket: &mut TrackedSocket, packet: TriggerPacket) {
     if let Some(sk) = tcp_socket(ctx) {
-        connection::recover_opening(cookie, socket, sk, packet);
+        connection::recover_connect(socket, sk, packet);
     }
 }
 
 #[inline(always)]
 fn tcp_socket(ctx: &SkBuffContext) -> Option<Sock> {
-    let sk = packet_socket(ctx);
-    if sk.is_null() { None } else { Sock::from_cgroup_context(sk.cast()) }
+    Sock::from_cgroup_context(packet_socket(ctx).cast())
 }
 
 /// Reports the payload of a packet if it is the first payload in this direction, or may contain the first HEADERS frame
@@ -177,7 +210,7 @@ fn report_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: TcpS
         return;
     }
     socket.payload_state[index] = match state {
-        0 if ctx.load(segment.offset as usize).is_ok_and(|bytes: [u8; 9]| starts_http2(&bytes)) => HTTP2_PREFACE_READ,
+        0 if read_words(ctx, segment.offset, 9).is_some_and(starts_http2) => HTTP2_PREFACE_READ,
         HTTP2_PREFACE_READ..HTTP2_LAST_SEGMENT => state + 1,
         _ => PAYLOAD_DONE,
     };
@@ -199,7 +232,7 @@ fn emit_payload<const N: usize>(ctx: &SkBuffContext, context: &EventContext<'_>,
         // SAFETY: `record` points at a reserved record of this very type; `copy` writes at most N bytes into `bytes`.
         unsafe {
             context.write_header(&raw mut (*record).event.header, kind::FIRST_BYTES);
-            match segment.copy::<N>(ctx, (&raw mut (*record).bytes).cast()) {
+            match segment.payload().copy::<N>(ctx, (&raw mut (*record).bytes).cast()) {
                 Some(length) => {
                     (&raw mut (*record).event.body).write(FirstBytesBody { direction, length });
                     true

@@ -9,22 +9,21 @@ use tracer_common::dialogue::answer_part::{
 use tracer_common::dialogue::{AnswerBody, protocol};
 
 use crate::answers::{DONE, MORE, Payload, Step, open_requests, ticks_since};
-use crate::packet::ReadPacket;
+use crate::http1_head::{self, is_content_length, is_transfer_encoding, parse_status, spread};
+use crate::packet::PayloadSpan;
 use crate::waits;
 
 /// The length of `HTTP/1.1 200`.
 const STATUS_LINE: u8 = 12;
-const HTTP1_PREFIX: u64 = u64::from_le_bytes(*b"HTTP/1.\0");
 /// A larger body or chunk is taken for a misread one.
 const MAX_LENGTH: u64 = 1 << 48;
 
 /// Returns whether these four bytes begin a request.
 #[inline(always)]
-pub fn is_method(start: [u8; 4]) -> bool {
+pub fn is_method(start: u32) -> bool {
     const fn word(bytes: [u8; 4]) -> u32 {
         u32::from_ne_bytes(bytes)
     }
-    let start = u32::from_ne_bytes(start);
     start == word(*b"GET ")
         || start == word(*b"POST")
         || start == word(*b"PUT ")
@@ -45,7 +44,19 @@ pub fn follow(payload: &mut Payload<'_>, is_in_order: bool) {
     } else if !expect_status(payload, is_in_order) {
         return;
     }
-    payload.repeat::<ResponsePart>();
+    // Most segments have a whole head, or a piece of a body, or both. They need no loop.
+    if payload.socket.dialogue.answer_part == STATUS && position(payload) == 0 {
+        read_usual_head(payload);
+    }
+    let (at, part) = (position(payload), payload.socket.dialogue.answer_part);
+    if part == BODY && at < payload.segment.length {
+        let (length, next) = skip_body(payload, at, BODY);
+        advance(payload, length);
+        payload.socket.dialogue.answer_part = next;
+    }
+    if payload.socket.dialogue.answer_part != NONE && position(payload) < payload.segment.length {
+        payload.repeat::<ResponsePart>();
+    }
     if payload.socket.dialogue.answer_part == STATUS || position(payload) < payload.segment.length {
         payload.socket.dialogue.answer_part = NONE;
     }
@@ -53,7 +64,7 @@ pub fn follow(payload: &mut Payload<'_>, is_in_order: bool) {
 
 #[inline(always)]
 fn note_request(payload: &mut Payload<'_>, is_in_order: bool) {
-    let Some(start) = payload.read::<4>(0) else { return };
+    let Some(start) = payload.read(0, 4).map(|[word, _]| word as u32) else { return };
     if !is_in_order || !is_method(start) {
         return;
     }
@@ -67,8 +78,8 @@ fn note_request(payload: &mut Payload<'_>, is_in_order: bool) {
     }
     socket.dialogue.requests = socket.dialogue.requests.wrapping_add(1);
     socket.reader.asked_at = payload.now;
-    socket.reader.is_ending = u8::from(start == *b"CONN");
-    socket.reader.has_head_request |= u8::from(start == *b"HEAD");
+    socket.reader.is_ending = u8::from(start == u32::from_ne_bytes(*b"CONN"));
+    socket.reader.has_head_request |= u8::from(start == u32::from_ne_bytes(*b"HEAD"));
 }
 
 /// Returns whether a status can be read at the start of this segment, or has just been completed by it.
@@ -119,6 +130,29 @@ fn position(payload: &Payload<'_>) -> u32 {
 #[inline(always)]
 fn advance(payload: &mut Payload<'_>, by: u32) {
     payload.socket.reader.next_frame[0] = payload.socket.reader.next_frame[0].wrapping_add(by);
+}
+
+/// Reads the head of a prompt success with a body, if this segment has all of it. `read_part` would do the same in many
+/// steps, and still does for any other response.
+#[inline(always)]
+fn read_usual_head(payload: &mut Payload<'_>) {
+    let reader = &payload.socket.reader;
+    let is_prompt = !waits::is_long(ticks_since(reader.asked_at, payload.now));
+    let is_usual = reader.status_length | reader.is_ending | reader.has_head_request == 0;
+    if !is_usual || !is_prompt || open_requests(&payload.socket.dialogue) == 0 {
+        return;
+    }
+    let PayloadSpan { offset, length, .. } = payload.segment;
+    let head = http1_head::read_success(payload.ctx.skb.skb, payload.socket, offset, length);
+    if head != 0 {
+        advance(payload, head);
+        let emits_answers = payload.emits_answers();
+        let dialogue = &mut payload.socket.dialogue;
+        (dialogue.answers, dialogue.has_answered) = (dialogue.answers.wrapping_add(1), 1);
+        if !emits_answers {
+            (dialogue.answer_part, dialogue.body_left) = (NONE, 0);
+        }
+    }
 }
 
 struct ResponsePart;
@@ -178,7 +212,8 @@ fn read_status_line(payload: &mut Payload<'_>, at: u32) -> u8 {
     if status < 400 {
         waits::note_answer(payload.socket, waited);
     } else if payload.emits_answers() {
-        payload.emit(AnswerBody { status, ..payload.describe(waited) }, at, payload.segment.length - at);
+        let (body, length) = (AnswerBody { status, ..payload.describe(waited) }, payload.segment.length - at);
+        payload.emit(body, at, length);
     }
     let has_body = payload.emits_answers() && !matches!(status, 204 | 304 | 400..);
     let socket = &mut *payload.socket;
@@ -196,13 +231,9 @@ fn read_status_line(payload: &mut Payload<'_>, at: u32) -> u8 {
 }
 
 /// Returns the status at this position, or 0 if no status line begins there.
-#[expect(clippy::many_single_char_names, reason = "each name is one byte of the status line")]
 #[inline(always)]
 fn read_status(payload: &Payload<'_>, at: u32) -> u16 {
-    let Some([a, b, c, d, e, f, g, _, space, x, y, z]) = payload.read::<12>(at) else { return 0 };
-    let [x, y, z] = [x, y, z].map(|digit| u16::from(digit.wrapping_sub(b'0')));
-    let is_status = u64::from_le_bytes([a, b, c, d, e, f, g, 0]) == HTTP1_PREFIX && space == b' ';
-    if is_status && x < 10 && y < 10 && z < 10 { x * 100 + y * 10 + z } else { 0 }
+    payload.read(at, STATUS_LINE.into()).map_or(0, parse_status)
 }
 
 /// Reads a part of a status line that is spread over several segments. Returns `None` until the line is complete.
@@ -213,7 +244,7 @@ fn read_split_status(payload: &mut Payload<'_>) -> Option<u16> {
     let length = segment.length;
     let byte_at = |position: u32| {
         let at = position.checked_sub(seen).filter(|at| *at < length)?;
-        ctx.read_bytes::<1>(segment.offset + at).map(|[byte]| byte)
+        ctx.load::<u8>((segment.offset + at) as usize).ok()
     };
     if seen == 0 {
         socket.reader.status = 0;
@@ -233,25 +264,14 @@ fn read_split_status(payload: &mut Payload<'_>) -> Option<u16> {
     None
 }
 
-/// Returns a word that has this byte eight times.
-const fn spread(byte: u8) -> u64 {
-    u64::from_ne_bytes([byte; 8])
-}
-
 /// Reads the start of a line of the head. Returns the number of bytes to skip, and the next part.
 #[inline(always)]
 fn read_header_name(payload: &mut Payload<'_>, at: u32) -> (u32, u8) {
-    const fn word(bytes: [u8; 8]) -> u64 {
-        u64::from_le_bytes(bytes)
-    }
-    const CONTENT_LENGTH: [u64; 2] = [word(*b"content-"), word(*b"length:\0")];
-    const TRANSFER_ENCODING: [u64; 2] = [word(*b"transfer"), word(*b"-encodin")];
     let words = payload.ctx.load::<[u64; 2]>((payload.segment.offset + at) as usize);
     // Near the end of the segment, only the end of the head can be recognized.
-    let [first, second] = words.unwrap_or_else(|_| [payload.read::<1>(at).map_or(0, |[byte]| byte.into()), 0]);
+    let [first, second] = words.unwrap_or_else(|_| [payload.read_byte(at).map_or(0, u64::from), 0]);
     let socket = &mut *payload.socket;
     let after_head = socket.reader.after_head;
-    let lower = [first | spread(0x20), second | spread(0x20)];
     match first as u8 {
         b'\r' => (1, LINE_START),
         b'\n' if after_head == BODY && socket.dialogue.body_left == 0 => (1, STATUS),
@@ -261,11 +281,11 @@ fn read_header_name(payload: &mut Payload<'_>, at: u32) -> (u32, u8) {
             }
             (1, after_head)
         }
-        _ if after_head == NONE && lower[0] == CONTENT_LENGTH[0] && lower[1] << 8 == CONTENT_LENGTH[1] << 8 => {
+        _ if after_head == NONE && is_content_length([first, second]) => {
             socket.reader.after_head = BODY;
             (15, LENGTH)
         }
-        _ if after_head != STATUS && lower[0] == TRANSFER_ENCODING[0] && lower[1] == TRANSFER_ENCODING[1] => {
+        _ if after_head != STATUS && is_transfer_encoding([first, second]) => {
             socket.reader.after_head = CHUNK_SIZE;
             (16, LINE_REST)
         }
@@ -299,7 +319,7 @@ fn find_newlines(word: u64) -> u32 {
 /// Reads one byte of a body's length or of the line before a chunk, and returns the next part.
 #[inline(always)]
 fn read_digit(payload: &mut Payload<'_>, at: u32, part: u8) -> u8 {
-    let Some([byte]) = payload.read::<1>(at) else { return NONE };
+    let Some(byte) = payload.read_byte(at) else { return NONE };
     let left = &mut payload.socket.dialogue.body_left;
     match (part, byte) {
         _ if *left > MAX_LENGTH => return NONE,

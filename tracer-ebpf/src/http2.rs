@@ -20,12 +20,14 @@ const FRAME_HEADER: u32 = 9;
 /// HPACK's reference to `:status: 200`.
 const STATUS_OK: u8 = 0x88;
 
-/// The recent streams, by a hash of their socket and number. An entry has a tag, the bits `ASKED` and `BEGUN`, and in its
-/// lower half the start time, which becomes 0 when the stream ends. A stream without an entry has an unknown state.
+/// The recent streams, by a hash of their socket and number. An entry has a tag, the bits `EPOCH`, `ASKED` and `BEGUN`, and
+/// in its lower half the start time, which becomes 0 when the stream ends. A stream without an entry has an unknown state.
 #[map]
 static STREAMS: Array<u64> = Array::with_max_entries(STREAM_SLOTS, 0);
 const STREAM_SLOTS: u32 = 1 << 16;
-const TAG_SHIFT: u32 = 34;
+const TAG_SHIFT: u32 = 35;
+/// The index of the epoch in which the request became complete.
+const EPOCH: u64 = 1 << 34;
 /// The request is complete.
 const ASKED: u64 = 1 << 33;
 /// The response has begun.
@@ -75,6 +77,11 @@ impl Stream {
     }
 
     #[inline(always)]
+    fn epoch(&self) -> usize {
+        (self.entry / EPOCH & 1) as usize
+    }
+
+    #[inline(always)]
     fn age(&self, now: u32) -> u32 {
         if self.is_known() { ticks_since(self.entry as u32, now) } else { UNKNOWN_TICKS }
     }
@@ -119,7 +126,7 @@ pub fn follow(payload: &mut Payload<'_>, is_in_order: bool, is_first: bool) {
         return lose_frames(payload);
     }
     let bits = 8 * (unread as u32).min(length);
-    let last = payload.read::<8>(length.wrapping_sub(8)).map_or(0, u64::from_be_bytes);
+    let last = payload.read(length.wrapping_sub(8), 8).map_or(0, |[word, _]| u64::from_be(word));
     let split = &mut payload.socket.reader.split_header[index];
     *split = if at < 0 { split.wrapping_shl(bits) } else { 0 } | last & u64::MAX.wrapping_shr(64 - bits);
 }
@@ -130,7 +137,8 @@ fn find_first_frame(payload: &mut Payload<'_>, is_in_order: bool, is_first: bool
     let is_from_client = payload.is_from_client();
     if is_first && payload.socket.reader.has_lost_frames[index] == 0 {
         // The preface is missing if it arrived before the socket existed (trap 18).
-        let has_preface = is_from_client && payload.read::<4>(0) == Some(*b"PRI ");
+        let has_preface =
+            is_from_client && payload.read(0, 4).is_some_and(|[word, _]| word as u32 == u32::from_ne_bytes(*b"PRI "));
         payload.socket.reader.next_frame[index] = sequence.wrapping_add(if has_preface { PREFACE_LENGTH } else { 0 });
         return;
     }
@@ -165,7 +173,8 @@ struct NextFrame;
 impl Step for NextFrame {
     #[inline(always)]
     fn take(payload: &mut Payload<'_>) -> bool {
-        read_next(payload)
+        // Without bytes left, a further step would only cost a call.
+        read_next(payload) || position(payload) >= payload.segment.length as i32 && payload.socket.reader.unsent == 0
     }
 }
 
@@ -206,7 +215,7 @@ fn emit_piece(payload: &mut Payload<'_>, body: AnswerBody, start: u32) {
     let piece = body.frame_left.min(available).min(MAX_FIRST_BYTES as u32);
     // The body of an error is in a later frame.
     let may_have_body =
-        body.frame_kind == HEADERS && body.frame_flags & END_STREAM == 0 && payload.read(start) != Some([STATUS_OK]);
+        body.frame_kind == HEADERS && body.frame_flags & END_STREAM == 0 && payload.read_byte(start) != Some(STATUS_OK);
     let length = if may_have_body { available.min(SHORT_ANSWER as u32).max(piece) } else { piece };
     let serial = payload.socket.reader.serial;
     (payload.socket.reader.unsent, payload.socket.reader.serial) = (body.frame_left - piece, serial.wrapping_add(1));
@@ -219,8 +228,8 @@ fn read_frame(payload: &Payload<'_>, at: u32) -> Option<Frame> {
     /// How far a stream's number may be from the latest known one.
     const NEAR: u32 = 4096;
     let reader = &payload.socket.reader;
-    let [start @ .., last] = payload.read::<9>(at)?;
-    let mut word = u64::from_be_bytes(start);
+    let [start, last] = payload.read(at, FRAME_HEADER)?;
+    let (mut word, last) = (u64::from_be(start), last as u8);
     if (at as i32) < 0 {
         let bits = 8 * at.wrapping_neg();
         let rest = (u64::MAX >> 1).wrapping_shr(bits - 1);
@@ -266,11 +275,12 @@ fn note_client_frame(payload: &mut Payload<'_>, frame: Frame) {
         }
     }
     if is_complete && stream.is_known() && stream.entry as u32 != 0 && stream.entry & (ASKED | BEGUN) == 0 {
-        stream.write(stream.entry | ASKED);
-        if excess(socket.reader.asked, socket.reader.begun) == 0 {
+        let epoch = socket.reader.watch.epoch & 1;
+        stream.write(stream.entry | ASKED | (u64::from(epoch) * EPOCH));
+        if waits::count_streams(&socket.reader) == 0 {
             socket.reader.asked_at = payload.now;
         }
-        socket.reader.asked = socket.reader.asked.wrapping_add(1);
+        socket.reader.asked[epoch as usize] = socket.reader.asked[epoch as usize].wrapping_add(1);
     }
 }
 
@@ -285,9 +295,8 @@ fn note_cancel(payload: &mut Payload<'_>, stream: &Stream, number: u32) {
         socket.dialogue.requests = socket.dialogue.requests.wrapping_sub(1);
     }
     if stream.is_waiting() {
-        if excess(socket.reader.asked, socket.reader.begun) != 0 {
-            socket.reader.asked = socket.reader.asked.wrapping_sub(1);
-        }
+        let (asked, begun) = (&mut socket.reader.asked[stream.epoch()], socket.reader.begun[stream.epoch()]);
+        *asked = asked.wrapping_sub(excess(*asked, begun).min(1));
         waits::note_give_up(socket, 1, stream.age(payload.now));
     }
 }
@@ -342,9 +351,8 @@ fn note_answer(payload: &mut Payload<'_>, body: &mut AnswerBody, ends: bool) {
         socket.dialogue.answers = socket.dialogue.answers.wrapping_add(1);
     }
     if stream.is_waiting() {
-        if excess(socket.reader.asked, socket.reader.begun) != 0 {
-            socket.reader.begun = socket.reader.begun.wrapping_add(1);
-        }
+        let (asked, begun) = (socket.reader.asked[stream.epoch()], &mut socket.reader.begun[stream.epoch()]);
+        *begun = begun.wrapping_add(excess(asked, *begun).min(1));
         socket.reader.asked_at = payload.now;
         if !ends {
             waits::note_answer(socket, body.waited);
@@ -355,7 +363,8 @@ fn note_answer(payload: &mut Payload<'_>, body: &mut AnswerBody, ends: bool) {
 
 #[inline(always)]
 fn note_goaway(payload: &mut Payload<'_>, start: u32) {
-    let [last_stream, code] = [0, 4].map(|at| payload.read::<4>(start + at).map_or(0, u32::from_be_bytes));
+    let [last_stream, code] =
+        [0, 4].map(|at| payload.read(start + at, 4).map_or(0, |[word, _]| u32::from_be(word as u32)));
     let socket = &mut *payload.socket;
     let ignored = if code == 0 { socket.reader.last_stream.saturating_sub(last_stream) / 2 } else { u32::MAX };
     let ended = ignored.min(open_requests(&socket.dialogue).into()) as u16;
@@ -372,8 +381,8 @@ fn is_plain_success(payload: &Payload<'_>, frame: Frame, start: u32) -> bool {
     if frame.kind != HEADERS || frame.flags != END_HEADERS || frame.length.wrapping_sub(1) >= 16 {
         return false;
     }
-    let Some(bytes) = payload.read::<16>((start + frame.length).wrapping_sub(16)) else { return false };
-    let [high, low] = [0, 8].map(|at| u64::from_be_bytes([0, 1, 2, 3, 4, 5, 6, 7].map(|byte| bytes[at + byte])));
+    let Some(words) = payload.read((start + frame.length).wrapping_sub(16), 16) else { return false };
+    let [high, low] = words.map(u64::from_be);
     // The block is at the end of these bytes. `first` is the word that has its first byte.
     let bits = 8 * ((frame.length - 1) & 7);
     let (first, rest) = if frame.length > 8 { (high, low) } else { (low, u64::MAX) };

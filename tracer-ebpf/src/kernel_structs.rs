@@ -90,6 +90,9 @@ impl Sock {
     /// TCP socket.
     #[inline(always)]
     pub fn from_cgroup_context(sk: *mut c_void) -> Option<Self> {
+        if sk.is_null() {
+            return None;
+        }
         // SAFETY: the helper takes any socket that the verifier knows, and returns NULL if it is not TCP.
         let tcp: *const c_void = unsafe { bpf_skc_to_tcp_sock(sk) }.cast();
         Self::new(tcp)
@@ -138,6 +141,12 @@ impl Sock {
         if tcp.is_null() { None } else { Some(TcpSock(tcp)) }
     }
 
+    /// Same as `as_tcp`, for a socket from `from_cgroup_context`, which the verifier knows as TCP already.
+    #[inline(always)]
+    pub fn into_tcp(self) -> TcpSock {
+        TcpSock(self.0)
+    }
+
     /// Returns a value of [`tcp_state`].
     #[inline(always)]
     pub fn state(self) -> u8 {
@@ -156,28 +165,6 @@ impl Sock {
     #[inline(always)]
     pub fn error(self) -> u32 {
         read_field(self.0, &SOCK__ERR)
-    }
-
-    /// Returns the errno of the latest entry in the error queue (`struct sock_exterr_skb`), or 0 if the queue is empty.
-    #[inline(always)]
-    pub fn queued_error(self) -> u32 {
-        let buffer: Option<u64> = read_at_address(self.address(), &SOCK__ERROR_QUEUE);
-        // An empty queue points back to its own head.
-        let is_queued = |buffer: &u64| *buffer != self.address() + u64::from(SOCK__ERROR_QUEUE_HEAD.load());
-        let control = SK_BUFF__CB.load();
-        match buffer.filter(is_queued) {
-            Some(buffer) if control != ABSENT => {
-                read_at_address(buffer + u64::from(control), &SOCK_EXTERR_SKB__ERRNO).unwrap_or(0)
-            }
-            _ => 0,
-        }
-    }
-
-    /// Returns `sk_err_soft`, the error that occurred while the connect was still retrying. Returns 0 if there was
-    /// none, or if the application has fetched it by SO_ERROR (trap 23 in `docs/kernel.md`).
-    #[inline(always)]
-    pub fn soft_error(self) -> u32 {
-        read_field(self.0, &SOCK__ERR_SOFT)
     }
 
     /// Reads the socket's owner: user, mark, network namespace, cgroup and flags. All values come from the socket, and not
@@ -254,20 +241,25 @@ impl Sock {
         read_at_address(self.address(), &TCP_SOCK__SPORT).map_or(0, u16::from_be)
     }
 
+    /// Returns the local and the remote address, each as two words in memory order.
+    #[inline(always)]
+    pub fn addresses(self) -> [[u64; 2]; 2] {
+        if read_field::<u16>(self.0, &SOCK__FAMILY) == AF_INET6 {
+            [read_field(self.0, &SOCK__V6_RCV_SADDR), read_field(self.0, &SOCK__V6_DADDR)]
+        } else {
+            [ipv4_mapped(read_field(self.0, &SOCK__RCV_SADDR)), ipv4_mapped(read_field(self.0, &SOCK__DADDR))]
+        }
+    }
+
     /// Reads the current addresses and the remote port.
     ///
     /// `local_port` must come from the kernel's field `inet_sport`. The field `skc_num` has the local port too, but is
     /// already 0 when the kernel reports CLOSE.
     #[inline(always)]
     pub fn read_addresses(self, local_port: u16, socket: &mut SocketInfo) {
-        let family: u16 = read_field(self.0, &SOCK__FAMILY);
-        if family == AF_INET6 {
-            write_address(&mut socket.local, read_field(self.0, &SOCK__V6_RCV_SADDR));
-            write_address(&mut socket.remote, read_field(self.0, &SOCK__V6_DADDR));
-        } else {
-            write_address(&mut socket.local, ipv4_mapped(read_field(self.0, &SOCK__RCV_SADDR)));
-            write_address(&mut socket.remote, ipv4_mapped(read_field(self.0, &SOCK__DADDR)));
-        }
+        let [local, remote] = self.addresses();
+        write_address(&mut socket.local, local);
+        write_address(&mut socket.remote, remote);
         socket.remote_port = u16::from_be(read_field(self.0, &SOCK__DPORT));
         socket.local_port = local_port;
     }
@@ -324,6 +316,12 @@ impl TcpSock {
     #[inline(always)]
     pub fn local_port(self) -> u16 {
         u16::from_be(read_field(self.0, &TCP_SOCK__SPORT))
+    }
+
+    /// Returns the jiffy of the last received payload. For an accepted socket without any, it is that of its creation.
+    #[inline(always)]
+    pub fn last_received(self) -> Option<u32> {
+        (TCP_SOCK__LRCVTIME.load() != ABSENT).then(|| read_field(self.0, &TCP_SOCK__LRCVTIME))
     }
 
     #[inline(always)]
@@ -398,6 +396,39 @@ pub fn is_socket_alive_by_ports(address: u64, socket: &SocketInfo) -> bool {
         }
         _ => true,
     }
+}
+
+/// Returns the errno of the failed connect of the socket at `address` or 0, and whether an ICMP error caused it.
+///
+/// The application may have fetched `sk_err` and `sk_err_soft`, but an ICMP error also stays in the socket's error queue
+/// (trap 23 in `docs/kernel.md`).
+#[inline(always)]
+pub fn read_connect_error(address: u64) -> (u32, bool) {
+    let queued = read_queued_error(address).unwrap_or(0);
+    let error = match read_at_address(address, &SOCK__ERR).unwrap_or(0) {
+        0 if queued != 0 => queued,
+        0 => read_at_address(address, &SOCK__ERR_SOFT).unwrap_or(0),
+        error => error,
+    };
+    (error, queued == error)
+}
+
+/// Returns the errno of the latest entry in the error queue (`struct sock_exterr_skb`).
+#[inline(always)]
+fn read_queued_error(address: u64) -> Option<u32> {
+    let buffer: u64 = read_at_address(address, &SOCK__ERROR_QUEUE)?;
+    // An empty queue points back to its own head.
+    let (is_empty, control) = (buffer == address + u64::from(SOCK__ERROR_QUEUE_HEAD.load()), SK_BUFF__CB.load());
+    if is_empty || control == ABSENT {
+        return None;
+    }
+    read_at_address(buffer + u64::from(control), &SOCK_EXTERR_SKB__ERRNO)
+}
+
+/// Returns whether the memory at `address` still has the socket with this cookie, open or closed.
+#[inline(always)]
+pub fn has_cookie_at(address: u64, cookie: u64) -> bool {
+    read_at_address(address, &SOCK__COOKIE) == Some(cookie)
 }
 
 /// Returns the sequence numbers up to which the TCP socket at `address` has received, and its process has read.

@@ -20,14 +20,13 @@ use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray};
 use aya_ebpf::{EbpfContext, Global};
 use aya_log_ebpf::warn;
 use tracer_common::dialogue::Dialogue;
-use tracer_common::{ASSIGNED_COOKIE, NO_SOCKET_ARRAY, SocketInfo, counter};
+use tracer_common::{ASSIGNED_COOKIE, NO_SOCKET_ARRAY, SocketInfo, counter, socket_flags};
 
 use crate::kernel_structs::{Sock, TcpSock};
 use crate::ring::{self, SharedWord};
 use crate::scope;
 
-/// The tracked sockets, by the low bits of their cookies. The daemon sets the size: `ProbeConfig::max_sockets`, rounded
-/// up to a power of two.
+/// The tracked sockets, by the low bits of their cookies. The daemon sets the size, a power of two.
 #[map]
 static LIVE: Array<TrackedSocket> = Array::with_max_entries(65_536, 0);
 
@@ -38,9 +37,8 @@ static LIVE_MASK: Global<u32> = Global::new(NO_SOCKET_ARRAY);
 
 /// The overflow map: sockets whose slot in `LIVE` was already occupied.
 ///
-/// The daemon sets the size to twice `ProbeConfig::max_sockets`, because one network namespace can use only half of the
-/// map (see `OVERFLOW_BY_NS`). So there is room for `max_sockets` sockets of one namespace, even if all their slots in
-/// `LIVE` are occupied. The map allocates memory only for existing entries.
+/// The daemon sets the size so that one network namespace has room for `ProbeConfig::max_sockets`. The map allocates memory
+/// only for existing entries.
 #[map]
 static OVERFLOW: HashMap<u64, TrackedSocket> = HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC);
 
@@ -50,10 +48,12 @@ static MAX_OVERFLOW: Global<u32> = Global::new(0);
 
 /// Number of entries in `OVERFLOW` per network namespace.
 ///
-/// One namespace alone can fill half of `OVERFLOW`. A second namespace can fill half of the rest, and so on. This
-/// leaves room for further namespaces.
+/// A namespace gets an entry only while it has fewer than `MAX_SHARE` times the free ones. This leaves room for further
+/// namespaces.
 #[map]
 static OVERFLOW_BY_NS: LruHashMap<u32, u64> = LruHashMap::with_max_entries(4096, 0);
+
+const MAX_SHARE: u64 = 4;
 
 /// Number of entries in `OVERFLOW`. While it is 0, which is the usual case, lookups skip `OVERFLOW`.
 static OVERFLOW_COUNT: SharedWord = SharedWord::new(0);
@@ -80,29 +80,38 @@ pub struct TrackedSocket {
     /// Progress in reading the first payload, for each direction. 0 if nothing was read yet. The constants
     /// `PAYLOAD_DONE` and `HTTP2_PREFACE_READ` below describe the other values.
     pub payload_state: [u8; 2],
+    /// 1 if a packet had a RST. TCP may have ignored a received one.
     pub reset_received: u8,
     pub reset_sent: u8,
     pub syn_retransmits: u8,
-    /// 1 if the socket seems to be closed, but its close has not been reported. Either the last scan for closed sockets
-    /// (`socket_scan`) did not find the socket in memory, or the ring buffer had no room for its `close` event.
+    /// 1 if the last scan for closed sockets (`socket_scan`) did not find the socket in memory.
     pub missing: u8,
     /// 1 if a listener created the socket.
     pub from_listener: u8,
-    /// Errno of the ICMP error that answered the SYN, or 0.
-    pub icmp_error: u8,
+    /// 1 while the socket has no events (`budget`).
+    pub is_quiet: u8,
     /// Address of the `struct sock`.
     pub address: u64,
     pub dialogue: Dialogue,
     pub reader: PayloadReader,
     pub stall: Stall,
+    /// The time of the close, if its event is still to come, or else of the last RST.
+    pub closed_at: u64,
+    /// `DEFERRED` and the bits of `close_flags`, if the event of the close is still to come.
+    pub close_flags: u32,
+    /// 1 if the probes have seen the handshake at the other socket too.
+    pub has_local_peer: u32,
 }
+
+/// A bit of `TrackedSocket::close_flags`.
+pub const DEFERRED: u32 = 1 << 31;
 
 /// The position of the probes in the payload of a socket. Arrays are indexed by direction.
 #[derive(Clone, Copy)]
 #[repr(C)]
 pub struct PayloadReader {
-    /// The bytes so far of an HTTP/2 frame header that is split.
-    pub split_header: [u64; 2],
+    /// The bytes of payload so far.
+    pub bytes: [u64; 2],
     /// The sequence number after the last new payload.
     pub expected: [u32; 2],
     /// The sequence number of the next HTTP/2 frame, or of the next byte to read of an HTTP/1 response.
@@ -118,9 +127,9 @@ pub struct PayloadReader {
     pub unsent: u32,
     /// The next `AnswerBody::serial`.
     pub serial: u32,
-    /// Counts the complete HTTP/2 requests, and those of them whose response has begun.
-    pub asked: u16,
-    pub begun: u16,
+    /// Counts the complete HTTP/2 requests, and those of them whose response has begun. The index is their `epoch`.
+    pub asked: [u16; 2],
+    pub begun: [u16; 2],
     /// The digits so far of a status line that is split, and the number of its bytes so far.
     pub status: u16,
     pub status_length: u8,
@@ -133,6 +142,8 @@ pub struct PayloadReader {
     /// What follows the current HTTP/1 head: a value of `answer_part`.
     pub after_head: u8,
     pub watch: Watch,
+    /// The bytes so far of an HTTP/2 frame header that is split.
+    pub split_header: [u64; 2],
 }
 
 /// What the scans for waiting requests remember of a socket. Times are in ticks.
@@ -145,6 +156,9 @@ pub struct Watch {
     pub unread_since: u32,
     /// Time of the last report, or 0.
     pub reported_at: u32,
+    /// The time at which the current epoch of HTTP/2 requests began. Its lowest bit is the epoch's index. A scan starts a
+    /// new epoch when all requests of the last one have their answer, so the last epoch's requests are at least this old.
+    pub epoch: u32,
 }
 
 /// The retransmissions of the oldest unacknowledged byte.
@@ -169,65 +183,125 @@ pub const HTTP2_PREFACE_READ: u8 = 2;
 /// Placeholder cookie of a slot that is being written. No socket has it.
 pub const BUSY: u64 = 1 << 63;
 
-const WORDS: usize = size_of::<TrackedSocket>() / size_of::<u64>();
+/// Zeros, from which a new entry of a hash map is copied.
+#[map]
+static BLANK_SOCKET: Array<TrackedSocket> = Array::with_max_entries(1, 0);
 
-impl TrackedSocket {
-    /// Returns an entry that is all zeros.
-    ///
-    /// The volatile writes stop LLVM from replacing the loop by a call of `memset`. In an eBPF program, `memset` is a
-    /// slower loop over single bytes.
+/// The entry of a socket that the program on state changes handles without tracking it. That program never interrupts
+/// itself.
+#[map]
+static SPARE_SOCKET: PerCpuArray<TrackedSocket> = PerCpuArray::with_max_entries(1, 0);
+
+/// Returns the entry that a global function has got as an argument.
+#[inline(always)]
+pub fn argument(socket: *mut TrackedSocket) -> Option<&'static mut TrackedSocket> {
+    // SAFETY: the verifier has checked that the pointer is null or valid.
+    unsafe { socket.as_mut() }
+}
+
+/// Where the entry of a socket comes from at a state change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Entry {
+    Known,
+    New,
+    /// The socket is not tracked, because there is no room or because it closes.
+    Spare,
+}
+
+/// What a new entry starts with.
+pub struct NewSocket {
+    pub info: SocketInfo,
+    pub address: u64,
+}
+
+impl NewSocket {
+    /// Reads the addresses and the owner of a socket. The owner stays empty, and the result is false, if the socket is out
+    /// of scope.
     #[inline(always)]
-    pub fn zeroed(place: &mut MaybeUninit<Self>) -> &mut Self {
-        let words = place.as_mut_ptr().cast::<u64>();
-        let mut at = 0;
-        while at < WORDS {
-            // SAFETY: the word is within `place`, which is aligned to words and consists of whole words.
-            unsafe { words.add(at).write_volatile(0) };
-            at += 1;
+    pub fn read(place: &mut MaybeUninit<Self>, sk: Sock, local_port: u16) -> (&mut Self, bool) {
+        // SAFETY: every field is a number.
+        let new = unsafe {
+            ring::clear_words(place.as_mut_ptr(), 0);
+            place.assume_init_mut()
+        };
+        new.address = sk.address();
+        sk.read_addresses(local_port, &mut new.info);
+        let verdict = scope::judge(sk, &new.info.local, &new.info.remote);
+        if verdict != scope::OUTSIDE {
+            sk.read_owner(&mut new.info);
+            new.info.flags |= if verdict == scope::UNREAD { socket_flags::UNREAD } else { 0 };
         }
-        // SAFETY: all words were set to 0, and every field is a number.
-        unsafe { place.assume_init_mut() }
+        (new, verdict != scope::OUTSIDE)
     }
 
-    /// Copies the entry word by word. The volatile writes stop LLVM from calling the slower `memcpy`. The cookie is
-    /// written last, because lookups find the entry as soon as it has its cookie.
+    /// Fills an empty entry. The cookie comes last, because lookups find the entry by it.
     ///
     /// # Safety
-    /// `place` must be valid for writes.
+    /// `entry` must be memory of a map.
     #[inline(always)]
-    unsafe fn copy_to(&self, place: *mut Self) {
-        let (from, to) = ((&raw const *self).cast::<u64>(), place.cast::<u64>());
-        let mut at = WORDS;
-        while at > 0 {
-            at -= 1;
-            // SAFETY: both entries are aligned to words and consist of whole words.
-            unsafe { to.add(at).write_volatile(from.add(at).read()) };
+    unsafe fn fill(&self, entry: *mut TrackedSocket, cookie: u64) -> &'static mut TrackedSocket {
+        // SAFETY: the caller's promise.
+        unsafe {
+            ring::copy_words(&self.info, &raw mut (*entry).info);
+            (&raw mut (*entry).address).write_volatile(self.address);
+            (&raw mut (*entry).cookie).write_volatile(cookie);
+            &mut *entry
         }
     }
 
-    /// Reads addresses and owner of a socket. If the socket is out of scope, reads only the addresses and returns
-    /// false.
-    ///
-    /// This is for sockets without an entry. Such a socket is new, or older than the probes (trap 19 in
-    /// `docs/kernel.md`), or the maps had no room for it.
+    /// Starts to track the socket. Returns `None` if there is no room.
     #[inline(always)]
-    pub fn adopt(&mut self, sk: Sock, local_port: u16) -> bool {
-        self.address = sk.address();
-        sk.read_addresses(local_port, &mut self.info);
-        let in_scope = scope::has_socket(sk, &self.info.local, &self.info.remote);
-        if in_scope {
-            sk.read_owner(&mut self.info);
+    pub fn insert(&self, cookie: u64) -> Option<&'static mut TrackedSocket> {
+        // SAFETY: memory of maps. A slot is ours once it has the cookie `BUSY`. This uses the intrinsic because `core`
+        // offers no compare-and-swap for this target, although BPF has the instruction.
+        unsafe {
+            const RELAXED: AtomicOrdering = AtomicOrdering::Relaxed;
+            if let Some(slot) = slot(cookie)
+                && atomic_cxchg::<u64, RELAXED, RELAXED>(&raw mut (*slot).cookie, 0, BUSY).1
+            {
+                ring::clear_words(slot, 1);
+                return Some(self.fill(slot, cookie));
+            }
+            let entry = if insert_overflow(cookie, self.info.netns) == 0 { None } else { OVERFLOW.get_ptr_mut(cookie) };
+            Some(self.fill(entry?, cookie))
         }
-        in_scope
     }
 
-    /// Returns whether the probes have tracked the socket since its handshake began, but have not reported it as open
+    /// Inserts the socket into `OLDER_SOCKETS`. If there is no room, the socket's close is still reported, but with a
+    /// different cookie, which the kernel assigns.
+    #[inline(always)]
+    pub fn insert_older(&self, cookie: u64) -> Option<&'static mut TrackedSocket> {
+        OLDER_SOCKETS.insert(self.address, BLANK_SOCKET.get(0)?, u64::from(BPF_NOEXIST)).ok()?;
+        OLDER_COUNT.add(1);
+        // SAFETY: an entry of a map.
+        Some(unsafe { self.fill(OLDER_SOCKETS.get_ptr_mut(self.address)?, cookie) })
+    }
+
+    /// Returns an entry that no lookup finds. Only the program on state changes may call this.
+    #[inline(always)]
+    pub fn spare(&self, cookie: u64) -> Option<&'static mut TrackedSocket> {
+        let entry = SPARE_SOCKET.get_ptr_mut(0)?;
+        // SAFETY: an entry of a map.
+        unsafe {
+            ring::clear_words(entry, 0);
+            Some(self.fill(entry, cookie))
+        }
+    }
+}
+
+impl TrackedSocket {
+    #[inline(always)]
+    pub fn is_unread(&self) -> bool {
+        self.info.flags & socket_flags::UNREAD != 0
+    }
+
+    /// Returns whether the probes have tracked the socket since its connect began, but have not reported it as open
     /// yet. The read is volatile, because another CPU may report the socket at the same time.
     #[inline(always)]
     pub fn is_opening(&self) -> bool {
         // SAFETY: a reference is valid.
         let opened = unsafe { (&raw const self.opened).read_volatile() };
-        opened == 0 && (self.since != 0 || self.from_listener != 0)
+        opened == 0 && self.since != 0
     }
 
     /// Records that the socket is ESTABLISHED, and where its payload begins. Returns whether both initial sequence
@@ -237,7 +311,11 @@ impl TrackedSocket {
         self.opened = now;
         self.next_sequence = [tcp.snd_una(), tcp.rcv_nxt()];
         self.payload_state = [u8::from(tcp.bytes_sent() != 0), u8::from(tcp.bytes_received() != 0)];
-        self.payload_state[0] == 0 && self.payload_state[1] == 0
+        let has_handshake = self.payload_state[0] == 0 && self.payload_state[1] == 0;
+        if self.is_quiet != 0 {
+            self.payload_state = [PAYLOAD_DONE; 2];
+        }
+        has_handshake
     }
 }
 
@@ -262,8 +340,16 @@ pub fn find(cookie: u64) -> Option<&'static mut TrackedSocket> {
         {
             return slot.as_mut();
         }
-        if OVERFLOW_COUNT.read() != 0 { OVERFLOW.get_ptr_mut(cookie).and_then(|socket| socket.as_mut()) } else { None }
+        let entry = if OVERFLOW_COUNT.read() == 0 { None } else { OVERFLOW.get_ptr_mut(cookie) }?;
+        ((&raw const (*entry).cookie).read_volatile() == cookie).then(|| &mut *entry)
     }
+}
+
+/// Returns the entry of a socket, without making the kernel assign a cookie.
+#[inline(always)]
+pub fn find_socket(sk: Sock) -> Option<&'static mut TrackedSocket> {
+    let cookie = sk.existing_cookie();
+    if cookie == 0 { None } else { find(cookie) }.or_else(|| find_older(sk.address()))
 }
 
 /// Returns the array slot of a cookie, or `None` if this kernel does not use the array.
@@ -273,53 +359,32 @@ fn slot(cookie: u64) -> Option<*mut TrackedSocket> {
     if mask == NO_SOCKET_ARRAY { None } else { LIVE.get_ptr_mut(cookie as u32 & mask) }
 }
 
-/// Inserts a socket. If there is no room, counts it as untracked and returns false.
-///
-/// Each CPU logs only the first such socket, so that a flood of sockets does not flood the log.
+/// Counts a socket for which there was no room. Each CPU logs only the first one, so that a flood of sockets does not flood
+/// the log.
 #[inline(always)]
-pub fn track(ctx: &impl EbpfContext, cookie: u64, socket: &mut TrackedSocket) -> bool {
-    let is_tracked = insert(cookie, socket).is_ok();
-    if !is_tracked {
-        if ring::read_counter(counter::UNTRACKED) == 0 {
-            warn!(ctx, "no room to track more sockets of a pod: their first bytes and opening times will be missing");
-        }
-        ring::increment(counter::UNTRACKED);
+pub fn count_untracked(ctx: &impl EbpfContext) {
+    if ring::read_counter(counter::UNTRACKED) == 0 {
+        warn!(ctx, "no room to track more sockets of a pod: their first bytes and opening times will be missing");
     }
-    is_tracked
+    ring::increment(counter::UNTRACKED);
 }
 
-/// The error of `insert` if there is no room.
-pub struct SocketMapFull;
-
-/// Inserts a socket that is not in the maps yet.
-#[inline(always)]
-pub fn insert(cookie: u64, socket: &mut TrackedSocket) -> Result<(), SocketMapFull> {
-    socket.cookie = cookie;
-    if let Some(slot) = slot(cookie) {
-        // SAFETY: an aligned word of a map. This uses the intrinsic because `core` offers no compare-and-swap for this
-        // target, although BPF has the instruction.
-        let (_, is_ours) = unsafe {
-            let owner = &raw mut (*slot).cookie;
-            atomic_cxchg::<u64, { AtomicOrdering::Relaxed }, { AtomicOrdering::Relaxed }>(owner, 0, BUSY)
-        };
-        if is_ours {
-            // SAFETY: the slot is ours now.
-            unsafe { socket.copy_to(slot) };
-            return Ok(());
-        }
-    }
-    let netns = socket.info.netns;
+/// Adds an empty entry to `OVERFLOW`. Returns 0 if there is no room.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn insert_overflow(cookie: u64, netns: u32) -> u32 {
+    let Some(blank) = BLANK_SOCKET.get(0) else { return 0 };
     // SAFETY: an aligned word of a map.
     let own = OVERFLOW_BY_NS.get_ptr(netns).map_or(0, |own| unsafe { own.read_volatile() });
     // The count can fall below 0. When `OVERFLOW_BY_NS` is full, it evicts a namespace, whose count later starts again
     // from 0. Sockets that were inserted before the eviction still subtract one when they close.
     let own = own.cast_signed().max(0).cast_unsigned();
-    if own >= u64::from(MAX_OVERFLOW.load()).saturating_sub(OVERFLOW_COUNT.read()) {
-        return Err(SocketMapFull);
+    let has_room = own < MAX_SHARE * u64::from(MAX_OVERFLOW.load()).saturating_sub(OVERFLOW_COUNT.read());
+    if !has_room || OVERFLOW.insert(cookie, blank, u64::from(BPF_NOEXIST)).is_err() {
+        return 0;
     }
-    OVERFLOW.insert(cookie, socket, u64::from(BPF_NOEXIST)).map_err(|_| SocketMapFull)?;
     add_to_overflow_counts(1, netns);
-    Ok(())
+    1
 }
 
 /// Removes a socket if it is in the maps.
@@ -329,7 +394,6 @@ pub fn remove(cookie: u64) {
         // SAFETY: as in `find`.
         unsafe {
             if (&raw const (*slot).cookie).read_volatile() == cookie {
-                (*slot).missing = 0;
                 return (&raw mut (*slot).cookie).write_volatile(0);
             }
         }
@@ -381,16 +445,6 @@ pub fn assign_cookie() -> u64 {
     ASSIGNED_COOKIE | ASSIGNED_COOKIES.add(1)
 }
 
-/// Inserts a socket into `OLDER_SOCKETS`. If there is no room, `cookie` is not stored. The socket's close is still
-/// reported, but with a different cookie, which the kernel assigns.
-#[inline(always)]
-pub fn insert_older(cookie: u64, socket: &mut TrackedSocket) {
-    socket.cookie = cookie;
-    if OLDER_SOCKETS.insert(socket.address, socket, u64::from(BPF_NOEXIST)).is_ok() {
-        OLDER_COUNT.add(1);
-    }
-}
-
 /// Returns the entry in `OLDER_SOCKETS` for this address. If the map is empty, this costs only one read.
 #[inline(always)]
 pub fn find_older(address: u64) -> Option<&'static mut TrackedSocket> {
@@ -398,11 +452,17 @@ pub fn find_older(address: u64) -> Option<&'static mut TrackedSocket> {
         return None;
     }
     // SAFETY: memory of a map, as in `find`.
-    OLDER_SOCKETS.get_ptr_mut(address).and_then(|socket| unsafe { socket.as_mut() })
+    OLDER_SOCKETS.get_ptr_mut(address).and_then(|socket| unsafe { socket.as_mut() }).filter(|socket| socket.cookie != 0)
+}
+
+/// Removes an entry from whichever map has it.
+#[inline(always)]
+pub fn forget(socket: &TrackedSocket) {
+    if socket.cookie & ASSIGNED_COOKIE == 0 { remove(socket.cookie) } else { remove_older(socket.address) }
 }
 
 #[inline(always)]
-pub fn remove_older(address: u64) {
+fn remove_older(address: u64) {
     if OLDER_SOCKETS.remove(address).is_ok() {
         OLDER_COUNT.add(u64::MAX);
     }
@@ -424,7 +484,7 @@ pub fn has_hashed_sockets() -> [bool; 2] {
     [OVERFLOW_COUNT.read() != 0, OLDER_COUNT.read() != 0]
 }
 
-/// Recent sockets that `connection::adopt_sender` could not track, by the low bits of their cookies. Their later packets cost one
+/// Recent sockets that `connection::adopt_open` could not track, by the low bits of their cookies. Their later packets cost one
 /// lookup here, instead of several in the maps of the module `scope`.
 #[map]
 static SKIPPED: Array<u64> = Array::with_max_entries(SKIPPED_SLOTS, 0);
@@ -441,23 +501,4 @@ pub fn skip(cookie: u64) {
         // SAFETY: an aligned word of a map.
         unsafe { slot.write_volatile(cookie) };
     }
-}
-
-/// Cookie of the last out-of-scope socket that a listener created on this CPU. The socket becomes ESTABLISHED in the
-/// same softirq. `report_accept` then recognizes the cookie, and need not look up the socket's addresses again.
-#[map]
-static OUT_OF_SCOPE: PerCpuArray<u64> = PerCpuArray::with_max_entries(1, 0);
-
-#[inline(always)]
-pub fn remember_out_of_scope(cookie: u64) {
-    if let Some(last) = OUT_OF_SCOPE.get_ptr_mut(0) {
-        // SAFETY: memory of a per-cpu array.
-        unsafe { last.write_volatile(cookie) };
-    }
-}
-
-#[inline(always)]
-pub fn is_known_out_of_scope(cookie: u64) -> bool {
-    // SAFETY: memory of a per-cpu array.
-    OUT_OF_SCOPE.get_ptr(0).is_some_and(|last| unsafe { last.read_volatile() } == cookie)
 }

@@ -5,15 +5,15 @@
 //! few comparisons. The remaining changes need a lookup in the array of tracked sockets. A socket usually has these
 //! events: `connect` or `accept`, `first bytes` for each direction, and `close`.
 //!
-//! - `tracepoints`: the programs on TCP's tracepoints. They notice that a socket connects, opens, is reset or closes.
-//! - `connection`: builds the events for the programs in `tracepoints`. It also recovers missed events. An event is
-//!   missed if a hook fires while its program is already running on the same CPU, because the kernel then skips the
-//!   program. The next hook that sees the socket reports the missed event.
-//! - `first_bytes`: the programs on the root cgroup, which read the first payload of a connection.
+//! - `tracepoints`: the programs on TCP's tracepoints. They notice that a socket connects, opens, hangs or closes.
+//! - `connection`, `closing`: build the events for the programs in `tracepoints`. They also recover missed events. An
+//!   event is missed if a hook fires while its program is already running on the same CPU.
+//! - `budget`: which sockets and failures of a container get events under load.
+//! - `first_bytes`: the programs on the cgroup of the pods, which read the first payload of a connection.
 //! - `dialogue`: what these programs do with later packets: note who spoke when.
-//! - `answers`, `http1`, `http2`: follow the answers on plaintext HTTP connections, and report errors.
+//! - `answers`, `http1`, `http1_head`, `http2`: follow the answers on plaintext HTTP connections, and report errors.
 //! - `waits`: requests that wait for their answer.
-//! - `dns`: two further programs on the root cgroup, which read the DNS questions of pods and their answers.
+//! - `dns`: two further programs on packets, which read the DNS questions of pods and their answers.
 //! - `drops`: packets that the kernel discards.
 //! - `socket_scan`: sockets that were open before the probes started, and sockets whose close the kernel did not
 //!   report.
@@ -21,19 +21,26 @@
 //! - `live_sockets`: the maps of the sockets that the probes track.
 //! - `kernel_structs`, `packet`, `ring`: access to kernel structures, packets and the event ring.
 //!
+//! A function with `no_mangle` is *global*: the verifier checks it once, for any arguments, and not again for each path
+//! that leads to it. Linux 6.1 would otherwise run out of steps. Its arguments must be numbers, the program's context or
+//! pointers to plain structures, which may be null. It must return a number.
+//!
 //! Comments such as "trap 19" refer to the numbered list of kernel pitfalls in `docs/kernel.md#traps`.
 #![no_std]
 #![no_main]
-#![expect(internal_features, reason = "core_intrinsics: atomics (ring::atomic_add, live_sockets::insert)")]
+#![expect(internal_features, reason = "core_intrinsics: atomics (ring::atomic_add, NewSocket::insert)")]
 #![feature(core_intrinsics)]
 
 mod answers;
+mod budget;
+mod closing;
 mod connection;
 mod dialogue;
 mod dns;
 mod drops;
 mod first_bytes;
 mod http1;
+mod http1_head;
 mod http2;
 mod kernel_structs;
 mod live_sockets;

@@ -126,6 +126,21 @@ impl TcpSegment {
         })
     }
 
+    #[inline(always)]
+    pub fn payload(self) -> PayloadSpan {
+        PayloadSpan { sequence: self.sequence, offset: self.offset, length: self.length }
+    }
+}
+
+/// Payload in a packet: its sequence number, its offset from the start of the packet, and its length.
+#[derive(Clone, Copy)]
+pub struct PayloadSpan {
+    pub sequence: u32,
+    pub offset: u32,
+    pub length: u32,
+}
+
+impl PayloadSpan {
     /// Copies the payload, up to N bytes. Returns the number of bytes, or `None` if the helper failed.
     ///
     /// # Safety
@@ -163,8 +178,17 @@ impl TcpSegment {
 /// Returns whether the payload begins with the client's `PRI * HTTP/2.0`, or with a server's SETTINGS: a short frame of
 /// type 4 on stream 0.
 #[inline(always)]
-pub fn starts_http2(payload: &[u8]) -> bool {
-    matches!(payload, [b'P', b'R', b'I', b' ', ..] | [0, 0, _, 4, 0, 0, 0, 0, 0, ..])
+pub fn starts_http2([first, second]: [u64; 2]) -> bool {
+    first as u32 == u32::from_le_bytes(*b"PRI ") || first & !0xff_0000 == 4 << 24 && second as u8 == 0
+}
+
+/// Reads up to 16 bytes, and fills the rest with zeros. LLVM would move an array of bytes one byte at a time.
+#[inline(always)]
+pub fn read_words(ctx: &SkBuffContext, at: u32, length: u32) -> Option<[u64; 2]> {
+    let mut words = [0; 2];
+    // SAFETY: the verifier checks that `length` bytes fit.
+    let status = unsafe { bpf_skb_load_bytes(ctx.as_ptr(), at, words.as_mut_ptr().cast(), length) };
+    (status == 0).then_some(words)
 }
 
 /// Returns the offset of the TCP header, or `None` if the packet is not TCP over IP.

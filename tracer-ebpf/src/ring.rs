@@ -4,11 +4,11 @@ use core::cell::UnsafeCell;
 use core::intrinsics::{AtomicOrdering, atomic_xadd};
 use core::mem::MaybeUninit;
 
-use aya_ebpf::bindings::{BPF_RB_FORCE_WAKEUP, BPF_RB_NO_WAKEUP};
+use aya_ebpf::bindings::{BPF_RB_AVAIL_DATA, BPF_RB_FORCE_WAKEUP, BPF_RB_NO_WAKEUP};
 use aya_ebpf::helpers::bpf_ktime_get_ns;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::{PerCpuArray, RingBuf};
-use tracer_common::{Event, EventHeader, SocketInfo, counter};
+use tracer_common::{Event, EventHeader, OpenBody, SocketInfo, counter, kind};
 
 /// The events. The daemon sets the size (`ProbeConfig::ring_bytes`).
 #[map]
@@ -48,6 +48,13 @@ impl EventContext<'_> {
         })
     }
 
+    /// Tells the engine that events of this open socket may be missing, so that it concludes nothing from their absence.
+    #[inline(always)]
+    pub fn emit_open(&self) {
+        const ESTABLISHED: u32 = 1;
+        self.emit(kind::OPEN, OpenBody { state: ESTABLISHED, padding: 0 });
+    }
+
     /// Reserves room for an event of type `R` in the ring, lets `fill` write the event, and submits it. If the ring is
     /// full or `fill` returns false, counts the event as lost and returns false.
     #[inline(always)]
@@ -76,7 +83,7 @@ impl EventContext<'_> {
         // SAFETY: the caller's promise. The socket is not in the ring.
         unsafe {
             ((*to).at, (*to).cookie, (*to).kind, (*to).padding) = (self.at, self.cookie, kind, 0);
-            (&raw mut (*to).socket).copy_from_nonoverlapping(self.socket, 1);
+            copy_words(self.socket, &raw mut (*to).socket);
         }
     }
 
@@ -84,6 +91,53 @@ impl EventContext<'_> {
     pub fn header(&self, kind: u32) -> EventHeader {
         EventHeader { at: self.at, cookie: self.cookie, kind, padding: 0, socket: *self.socket }
     }
+}
+
+/// Returns the number of bytes in the ring that the daemon has not read.
+#[inline(always)]
+pub fn backlog() -> u64 {
+    EVENTS.query(u64::from(BPF_RB_AVAIL_DATA))
+}
+
+/// Copies a value word by word. The volatile writes stop LLVM from calling `memcpy`, which copies single bytes.
+///
+/// # Safety
+/// `to` must be valid for writes. Both must be aligned to words, and `T` must consist of whole words.
+#[inline(always)]
+pub unsafe fn copy_words<T>(from: &T, to: *mut T) {
+    let (from, to) = ((&raw const *from).cast::<u64>(), to.cast::<u64>());
+    let mut at = size_of::<T>() / size_of::<u64>();
+    while at > 0 {
+        at -= 1;
+        // SAFETY: the caller's promise.
+        unsafe { to.add(at).write_volatile(from.add(at).read()) };
+    }
+}
+
+/// Sets the words of a value to 0, from the word `first` on. The volatile writes stop LLVM from calling `memset`.
+///
+/// # Safety
+/// As for `copy_words`.
+#[inline(always)]
+pub unsafe fn clear_words<T>(to: *mut T, first: usize) {
+    for at in first..size_of::<T>() / size_of::<u64>() {
+        // SAFETY: the caller's promise.
+        unsafe { to.cast::<u64>().add(at).write_volatile(0) };
+    }
+}
+
+/// Returns an address as two words in memory order.
+#[inline(always)]
+pub fn words_of(address: &[u8; 16]) -> [u64; 2] {
+    // SAFETY: both types have 16 bytes, and every value is valid.
+    unsafe { address.as_ptr().cast::<[u64; 2]>().read_unaligned() }
+}
+
+/// Adds a word to a hash.
+#[inline(always)]
+pub fn mix(hash: u64, word: u64) -> u64 {
+    let product = (hash ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    product ^ product >> 32
 }
 
 #[inline(always)]

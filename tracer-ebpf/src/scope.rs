@@ -10,9 +10,9 @@ use aya_ebpf::maps::lpm_trie::Key;
 use aya_ebpf::maps::{Array, HashMap, LpmTrie, LruHashMap};
 use tracer_common::{cgroup_scope, tcp_flags};
 
-use crate::kernel_structs::{SkBuff, Sock};
+use crate::kernel_structs::{Cgroup, SkBuff, Sock};
 use crate::packet::SegmentHeader;
-use crate::ring::SharedWord;
+use crate::ring::{SharedWord, mix, words_of};
 
 /// The addresses to trace: pod CIDRs and addresses of local pods. IPv4 addresses are stored as `::ffff:a.b.c.d`. The
 /// daemon keeps the map up to date. While the map contains the prefix `::/0`, every address is traced.
@@ -35,24 +35,78 @@ static NAMESPACES: LruHashMap<u64, u8> = LruHashMap::with_max_entries(4096, 0);
 /// 1 once a socket of another node was seen. On a kernel with only one node, `NAMESPACES` stays unused.
 static IS_KERNEL_SHARED: SharedWord = SharedWord::new(0);
 
-/// The sequence numbers of recent SYNs of tracked sockets, by their low bits. They identify the dropped SYNs of a pod
-/// whose address is not in `SCOPE` yet.
+/// A random-looking number that the daemon changes after each change of `SCOPE` or `CGROUPS`.
+#[map]
+static SCOPE_VERSION: Array<u64> = Array::with_max_entries(1, 0);
+
+/// Recent verdicts, by a hash of all that they depend on. The two lowest bits are the verdict, and the rest is the hash.
+/// So a socket outside of the scope usually costs no helper call.
+#[map]
+static VERDICTS: Array<u64> = Array::with_max_entries(VERDICT_SLOTS, 0);
+const VERDICT_SLOTS: u32 = 1024;
+
+pub const OUTSIDE: u64 = 1;
+const TRACED: u64 = 2;
+/// Traced, but the programs on packets are not attached to the socket's cgroup.
+pub const UNREAD: u64 = 3;
+const VERDICT_BITS: u64 = 3;
+
+/// The sequence numbers of recent SYNs, by their low bits, and with the bits of `syn`.
 #[map]
 static SYNS: Array<u64> = Array::with_max_entries(SYN_SLOTS, 0);
 const SYN_SLOTS: u32 = 4096;
-/// Distinguishes the sequence number 0 from an empty slot of `SYNS`.
-const SYN_SEEN: u64 = 1 << 32;
+
+/// What the probes know of a SYN.
+pub mod syn {
+    /// A tracked socket sent it. That identifies the dropped SYNs of a pod whose address is not in `SCOPE` yet.
+    pub const SENT: u64 = 1 << 32;
+    /// That socket is quiet.
+    pub const QUIET: u64 = 1 << 33;
+    /// It reached a listener whose packets are read.
+    pub const HEARD: u64 = 1 << 34;
+}
 
 /// Returns whether a socket is traced, or a segment that this socket sends or receives.
 #[inline(always)]
 pub fn has_socket(sk: Sock, one: &[u8; 16], other: &[u8; 16]) -> bool {
+    judge(sk, one, other) != OUTSIDE
+}
+
+/// Returns `OUTSIDE`, `TRACED` or `UNREAD`.
+#[inline(always)]
+pub fn judge(sk: Sock, one: &[u8; 16], other: &[u8; 16]) -> u64 {
+    let Some((slot, hash)) = find_verdict(sk, [words_of(one), words_of(other)]) else { return OUTSIDE };
+    // SAFETY: an aligned word of a map.
+    let known = unsafe { slot.read_volatile() };
+    if known & !VERDICT_BITS == hash {
+        return known & VERDICT_BITS;
+    }
     let place = find_place(sk);
     note_namespace(sk, place);
-    match place {
-        cgroup_scope::OTHER_NODE => false,
-        cgroup_scope::PODS if !is_internal(one, other) => true,
-        _ => has_address(one, other),
-    }
+    let verdict = match place {
+        cgroup_scope::OTHER_NODE => OUTSIDE,
+        cgroup_scope::PODS if !is_internal(one, other) => TRACED,
+        _ if !has_address(one, other) => OUTSIDE,
+        cgroup_scope::NODE => UNREAD,
+        _ => TRACED,
+    };
+    // SAFETY: as above.
+    unsafe { slot.write_volatile(hash | verdict) };
+    verdict
+}
+
+/// Returns whether a socket like this one was recently found to be outside of the scope.
+#[inline(always)]
+pub fn is_known_outside(sk: Sock) -> bool {
+    // SAFETY: an aligned word of a map.
+    find_verdict(sk, sk.addresses()).is_some_and(|(slot, hash)| unsafe { slot.read_volatile() } == hash | OUTSIDE)
+}
+
+#[inline(always)]
+fn find_verdict(sk: Sock, [one, other]: [[u64; 2]; 2]) -> Option<(*mut u64, u64)> {
+    let owner = mix(mix(*SCOPE_VERSION.get(0)?, sk.cgroup().map_or(0, Cgroup::id)), sk.netns_cookie());
+    let hash = mix(mix(mix(mix(owner, one[0]), one[1]), other[0]), other[1]);
+    Some((VERDICTS.get_ptr_mut((hash >> 32) as u32 & (VERDICT_SLOTS - 1))?, hash & !VERDICT_BITS))
 }
 
 /// Returns whether the DNS questions from this place and address are read. Those of the node's own processes are not.
@@ -76,25 +130,41 @@ pub fn outermost_place() -> u8 {
 pub fn has_segment(skb: SkBuff, header: &SegmentHeader) -> bool {
     let is_on_other_node =
         IS_KERNEL_SHARED.read() != 0 && namespace_place(skb.netns_cookie()) == cgroup_scope::OTHER_NODE;
-    !is_on_other_node && (has_address(&header.source, &header.destination) || is_of_tracked_connect(header))
+    !is_on_other_node && (has_address(&header.source, &header.destination) || find_connect(header) & syn::SENT != 0)
 }
 
-/// Remembers the sequence number of a tracked socket's SYN.
+/// Remembers the SYN of a tracked socket.
 #[inline(always)]
-pub fn note_syn(sequence: u32) {
+pub fn note_sent_syn(sequence: u32, is_quiet: u8) {
+    write_syn(sequence, find_syn(sequence) & syn::HEARD | syn::SENT | (u64::from(is_quiet) * syn::QUIET));
+}
+
+#[inline(always)]
+pub fn note_heard_syn(sequence: u32) {
+    write_syn(sequence, find_syn(sequence) | syn::HEARD);
+}
+
+#[inline(always)]
+fn write_syn(sequence: u32, bits: u64) {
     if let Some(slot) = SYNS.get_ptr_mut(sequence & (SYN_SLOTS - 1)) {
         // SAFETY: an aligned word of a map.
-        unsafe { slot.write_volatile(SYN_SEEN | u64::from(sequence)) };
+        unsafe { slot.write_volatile(bits | u64::from(sequence)) };
     }
 }
 
-/// Returns whether the segment is a recent SYN of a tracked socket, or the answer to one.
+/// Returns the bits of `syn` for a sequence number.
 #[inline(always)]
-fn is_of_tracked_connect(header: &SegmentHeader) -> bool {
+pub fn find_syn(sequence: u32) -> u64 {
+    let entry = SYNS.get(sequence & (SYN_SLOTS - 1)).copied().unwrap_or(0);
+    if entry as u32 == sequence { entry >> 32 << 32 } else { 0 }
+}
+
+/// Returns the bits of `syn` if the segment is a SYN or the answer to one.
+#[inline(always)]
+pub fn find_connect(header: &SegmentHeader) -> u64 {
     let flags = u32::from(header.flags);
     let sequence = if flags & tcp_flags::ACK == 0 { header.sequence } else { header.acknowledgement.wrapping_sub(1) };
-    flags & (tcp_flags::SYN | tcp_flags::RST) != 0
-        && SYNS.get(sequence & (SYN_SLOTS - 1)).is_some_and(|slot| *slot == SYN_SEEN | u64::from(sequence))
+    if flags & (tcp_flags::SYN | tcp_flags::RST) == 0 { 0 } else { find_syn(sequence) }
 }
 
 /// Returns the value of `cgroup_scope` for a socket.
@@ -163,13 +233,6 @@ pub fn is_internal(one: &[u8; 16], other: &[u8; 16]) -> bool {
 #[inline(always)]
 fn is_loopback([first, second]: [u64; 2]) -> bool {
     first == 0 && (second << 24 == 0x7fff_ff00_0000_0000 || second << 8 == 0)
-}
-
-/// Returns an address as two words in memory order.
-#[inline(always)]
-fn words_of(address: &[u8; 16]) -> [u64; 2] {
-    // SAFETY: both types have 16 bytes, and every value is valid.
-    unsafe { address.as_ptr().cast::<[u64; 2]>().read_unaligned() }
 }
 
 /// Returns whether either address is in `SCOPE`. If the first one is, this costs one lookup.

@@ -8,14 +8,13 @@ use core::ptr::read_volatile;
 use aya_ebpf::helpers::generated::{bpf_for_each_map_elem, bpf_seq_write, bpf_sock_from_file};
 use aya_ebpf::macros::raw_tracepoint;
 use aya_ebpf::programs::RawTracePointContext;
-use tracer_common::dialogue::Dialogue;
-use tracer_common::{ASSIGNED_COOKIE, CloseBody, Event, OpenBody, close_flags, counter, kind};
+use tracer_common::{ASSIGNED_COOKIE, Event, OpenBody, counter, kind};
 
-use crate::is_idle;
 use crate::kernel_structs::tcp_state::{CLOSE, LISTEN, SYN_RECV, SYN_SENT};
 use crate::kernel_structs::{Sock, is_socket_alive, is_socket_alive_by_ports};
-use crate::live_sockets::{self, TrackedSocket};
+use crate::live_sockets::{self, NewSocket, TrackedSocket, argument};
 use crate::ring::{self, EventContext};
+use crate::{budget, closing, is_idle};
 
 /// `struct bpf_iter_meta`, which is part of the kernel's ABI.
 #[repr(C)]
@@ -73,8 +72,7 @@ fn report_open_socket(meta: *const IteratorMeta, sk: Sock) {
         return;
     }
     let mut place = MaybeUninit::uninit();
-    let socket = TrackedSocket::zeroed(&mut place);
-    let in_scope = socket.adopt(sk, sk.local_port());
+    let (socket, in_scope) = NewSocket::read(&mut place, sk, sk.local_port());
     if state == LISTEN {
         // Listeners are reported even if they are out of scope. Their ports show which side of a connection is the
         // server.
@@ -90,9 +88,9 @@ fn report_open_socket(meta: *const IteratorMeta, sk: Sock) {
         return;
     }
     if existing_cookie == 0 {
-        live_sockets::insert_older(cookie, socket);
+        socket.insert_older(cookie);
     } else {
-        let _ = live_sockets::insert(existing_cookie, socket);
+        socket.insert(existing_cookie);
     }
 }
 
@@ -143,71 +141,50 @@ pub fn gone_sockets(ctx: RawTracePointContext) -> i32 {
     slice.gone as i32
 }
 
-/// Reports a tracked socket as gone if two scans in a row did not find it in memory. For a live socket, this costs only
-/// two or three reads of the kernel's memory.
-///
 /// Always returns 0, so that `bpf_for_each_map_elem` continues with the next element.
 extern "C" fn check_socket(
     _map: *const c_void,
     _key: *const c_void,
-    element: *const TrackedSocket,
+    element: *mut TrackedSocket,
     slice: *mut ScanSlice,
 ) -> i64 {
     // SAFETY: the verifier knows both types.
     let (cookie, mask, number) =
         unsafe { (read_volatile(&raw const (*element).cookie), (*slice).mask, (*slice).number) };
-    if cookie == 0 || cookie == live_sockets::BUSY || cookie & mask != number {
-        return 0;
+    if cookie != 0 && cookie != live_sockets::BUSY && cookie & mask == number {
+        // SAFETY: as above.
+        unsafe { (*slice).gone += u64::from(check_closed(element)) };
     }
-    // SAFETY: as above.
-    let (address, missing) =
-        unsafe { (read_volatile(&raw const (*element).address), read_volatile(&raw const (*element).missing)) };
+    0
+}
+
+/// Reports the close of a socket that is gone, and returns 1 if it did. For a live socket, this costs only two or three
+/// reads of the kernel's memory.
+#[unsafe(no_mangle)]
+#[inline(never)]
+pub extern "C" fn check_closed(entry: *mut TrackedSocket) -> u32 {
+    let Some(entry) = argument(entry) else { return 0 };
+    // SAFETY: a reference is valid. Another CPU may reuse the entry.
+    let (cookie, address) =
+        unsafe { (read_volatile(&raw const entry.cookie), read_volatile(&raw const entry.address)) };
     let is_older = cookie & ASSIGNED_COOKIE != 0;
-    // SAFETY: as above.
-    let is_alive = if is_older {
-        is_socket_alive_by_ports(address, unsafe { &(*element).info })
-    } else {
-        is_socket_alive(address, cookie)
-    };
-    if is_alive && missing == 0 {
+    let is_alive =
+        if is_older { is_socket_alive_by_ports(address, &entry.info) } else { is_socket_alive(address, cookie) };
+    if cookie == 0 || is_alive && entry.missing == 0 {
         return 0;
     }
     // Look the socket up again: by now, the element may have been removed from the map and reused.
     let found = if is_older { live_sockets::find_older(address) } else { live_sockets::find(cookie) };
     let Some(socket) = found else { return 0 };
-    if is_alive {
-        socket.missing = 0;
-    } else if socket.missing == 0 {
-        // A live socket can look gone for a moment: at the beginning of a connect, when its state is still CLOSE, or
-        // while its entry is incomplete. So the close is reported only if the socket looks gone in the next scan too.
-        socket.missing = 1;
-    } else if socket.from_listener != 0 && socket.opened == 0 {
-        // A listener created this socket, but the socket never opened, so it was never reported. The kernel discarded
-        // it, because the listener had already created another socket for the same handshake.
-        live_sockets::remove(cookie);
-    } else if report_gone(cookie, socket) {
-        if is_older {
-            live_sockets::remove_older(address);
-        } else {
-            live_sockets::remove(cookie);
-        }
-        // SAFETY: as above.
-        unsafe { (*slice).gone += 1 };
+    // A live socket can look gone for a moment: at the beginning of a connect, when its state is still CLOSE. So without
+    // a sign of its end, it must look gone in the next scan too.
+    if is_alive || socket.missing == 0 && !closing::is_ending(socket) {
+        socket.missing = u8::from(!is_alive);
+        return 0;
     }
-    0
-}
-
-/// Reports the close of a socket that is gone. Returns false if the ring is full. The socket's entry then stays in the
-/// map, and the next scan tries again.
-#[inline(always)]
-fn report_gone(cookie: u64, socket: &TrackedSocket) -> bool {
-    let body = CloseBody {
-        opened: socket.opened,
-        sent: 0,
-        received: 0,
-        flags: close_flags::UNSEEN,
-        padding: 0,
-        dialogue: Dialogue::EMPTY,
-    };
-    EventContext { at: ring::now(), cookie, socket: &socket.info }.emit(kind::CLOSE, body)
+    let is_reported = !budget::is_ring_tight() && closing::report_late(socket) != 0;
+    if is_reported {
+        live_sockets::forget(socket);
+    }
+    u32::from(is_reported)
 }

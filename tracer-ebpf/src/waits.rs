@@ -1,7 +1,8 @@
 //! Reports requests that wait for the start of their answer: when the client gives up, when a late answer comes, and
 //! while the server does not read them.
 //!
-//! A connection that hangs has no packets. So the daemon runs a scan of the tracked sockets every two seconds.
+//! A connection that hangs has no packets. So the daemon runs a scan of the tracked sockets every two seconds. The scan also
+//! reports the closes that are late (`closing`).
 
 use core::ffi::c_void;
 use core::ptr::read_volatile;
@@ -9,15 +10,16 @@ use core::ptr::read_volatile;
 use aya_ebpf::helpers::generated::bpf_for_each_map_elem;
 use aya_ebpf::macros::raw_tracepoint;
 use aya_ebpf::programs::RawTracePointContext;
+use tracer_common::budget::shed;
 use tracer_common::dialogue::{WaitBody, protocol, reading, wait_stage};
 use tracer_common::direction::{RECEIVED, SENT};
 use tracer_common::{Event, kind};
 
 use crate::answers::{excess, open_requests, ticks_since, to_ticks};
-use crate::is_idle;
 use crate::kernel_structs::read_progress;
-use crate::live_sockets::{self, BUSY, TrackedSocket};
+use crate::live_sockets::{self, BUSY, PayloadReader, TrackedSocket};
 use crate::ring::{self, EventContext};
+use crate::{budget, closing, is_idle, socket_scan};
 
 // All times are in ticks, of 1.05 ms.
 /// A client that leaves sooner has not waited. Without HTTP, it may expect no answer, so it must wait longer.
@@ -25,21 +27,26 @@ const MIN_GIVE_UP: u32 = 40;
 const MIN_OPAQUE_GIVE_UP: u32 = 900;
 /// A request that is unread for this time hangs, and an answer after this time is late.
 const LONG: u32 = 3800;
-/// An HTTP/1 request is reported after this time even if its server has read it.
+/// An HTTP request is reported after this time even if its server has read it.
 const VERY_LONG: u32 = 114_000;
 /// The time between two reports of one wait.
 const REPORT_INTERVAL: u32 = 18_000;
 
 #[inline(always)]
+pub fn is_long(waited: u32) -> bool {
+    waited >= LONG
+}
+
+#[inline(always)]
 pub fn note_answer(socket: &TrackedSocket, waited: u32) {
-    if waited >= LONG {
+    if is_long(waited) && socket.is_quiet == 0 && !budget::is_ring_tight() {
         emit(socket, wait_stage::ANSWERED, 1, waited, reading::UNKNOWN);
     }
 }
 
 /// Handles the FIN of a client.
 #[inline(always)]
-pub fn note_client_close(socket: &TrackedSocket, now: u32) {
+pub fn note_client_close(socket: &mut TrackedSocket, now: u32) {
     let (requests, waited) = find_waiting(socket, now);
     if requests != 0 && (socket.dialogue.protocol >= protocol::HTTP1 || waited >= MIN_OPAQUE_GIVE_UP) {
         note_give_up(socket, requests, waited);
@@ -47,8 +54,8 @@ pub fn note_client_close(socket: &TrackedSocket, now: u32) {
 }
 
 #[inline(always)]
-pub fn note_give_up(socket: &TrackedSocket, requests: u16, waited: u32) {
-    if waited < MIN_GIVE_UP {
+pub fn note_give_up(socket: &mut TrackedSocket, requests: u16, waited: u32) {
+    if waited < MIN_GIVE_UP || !budget::admit(socket, shed::OTHER_FAILURES) {
         return;
     }
     let progress = if is_server(socket) { read_progress(socket.address) } else { None };
@@ -71,16 +78,33 @@ fn has_read_nothing(socket: &TrackedSocket, read: u32) -> bool {
     socket.dialogue.speaker == RECEIVED as u8 + 1 && read.wrapping_sub(socket.reader.turn_start) as i32 <= 0
 }
 
+/// Returns the number of complete HTTP/2 requests whose response has not begun.
+#[inline(always)]
+pub fn count_streams(reader: &PayloadReader) -> u16 {
+    excess(reader.asked[0], reader.begun[0]).wrapping_add(excess(reader.asked[1], reader.begun[1]))
+}
+
+/// Returns the HTTP/2 requests that wait since before the current epoch, and the age of this epoch. Without such requests,
+/// starts a new epoch. So a call that hangs is found while the other calls of its connection work.
+#[inline(always)]
+fn find_old_streams(socket: &mut TrackedSocket, now: u32) -> (u16, u32) {
+    let reader = &mut socket.reader;
+    let last = !reader.watch.epoch & 1;
+    let requests =
+        excess(reader.asked[last as usize], reader.begun[last as usize]).min(open_requests(&socket.dialogue));
+    if requests == 0 {
+        reader.watch.epoch = now & !1 | last;
+    }
+    (requests, ticks_since(reader.watch.epoch, now))
+}
+
 /// Returns the number of requests that wait, and for how long they have waited.
 #[inline(always)]
 fn find_waiting(socket: &TrackedSocket, now: u32) -> (u16, u32) {
     let (dialogue, reader) = (&socket.dialogue, &socket.reader);
     let requests = match dialogue.protocol {
         protocol::HTTP2 => {
-            return (
-                excess(reader.asked, reader.begun).min(open_requests(dialogue)),
-                ticks_since(reader.asked_at, now),
-            );
+            return (count_streams(reader).min(open_requests(dialogue)), ticks_since(reader.asked_at, now));
         }
         _ if dialogue.speaker != dialogue.client => 0,
         protocol::HTTP1 => open_requests(dialogue),
@@ -98,7 +122,7 @@ fn emit(socket: &TrackedSocket, stage: u8, requests: u16, waited: u32, reading: 
             context.write_header(&raw mut (*event).header, kind::WAIT);
             let body = &raw mut (*event).body;
             ((*body).waited, (*body).requests, (*body).stage, (*body).reading) = (waited, requests, stage, reading);
-            (&raw mut (*body).dialogue).copy_from_nonoverlapping(&raw const socket.dialogue, 1);
+            ring::copy_words(&socket.dialogue, &raw mut (*body).dialogue);
         }
         true
     });
@@ -148,18 +172,31 @@ fn scan_sockets(scan: &mut WaitScan) {
 extern "C" fn check_wait(_: *const c_void, _: *const c_void, socket: &mut TrackedSocket, scan: &WaitScan) -> i64 {
     // SAFETY: a reference is valid.
     let cookie = unsafe { read_volatile(&raw const socket.cookie) };
-    if cookie == 0 || cookie == BUSY || socket.dialogue.client == 0 || socket.dialogue.fin_direction != 0 {
+    if cookie == 0 || cookie == BUSY {
+        return 0;
+    }
+    if closing::is_ending(socket) || socket.is_opening() {
+        socket_scan::check_closed(socket);
+        return 0;
+    }
+    if socket.dialogue.client == 0 {
         return 0;
     }
     let now = scan.now;
-    let (requests, mut waited) = find_waiting(socket, now);
+    let (mut requests, mut waited) = find_waiting(socket, now);
+    if socket.dialogue.protocol == protocol::HTTP2 && !is_server(socket) {
+        let (old, age) = find_old_streams(socket, now);
+        if old != 0 && age >= VERY_LONG && age > waited {
+            (requests, waited) = (old, age);
+        }
+    }
     let is_wanted = u32::from(socket.dialogue.client) == scan.client;
     let mut reading = reading::UNKNOWN;
     if is_server(socket) {
         let Some(unread_for) = is_wanted.then(|| find_unread_time(socket, now)).flatten() else { return 0 };
         HAS_FOUND_HANG.write(1);
         (waited, reading) = (unread_for, reading::UNREAD);
-    } else if waited < LONG || !is_wanted && (waited < VERY_LONG || socket.dialogue.protocol != protocol::HTTP1) {
+    } else if waited < LONG || !is_wanted && (waited < VERY_LONG || socket.dialogue.protocol < protocol::HTTP1) {
         return 0;
     }
     let reported_at = socket.reader.watch.reported_at;
@@ -167,8 +204,10 @@ extern "C" fn check_wait(_: *const c_void, _: *const c_void, socket: &mut Tracke
     let is_repeat = since_report < waited;
     if requests != 0 && socket.missing == 0 && (!is_repeat || since_report >= REPORT_INTERVAL) {
         socket.reader.watch.reported_at = now;
-        let stage = if is_repeat { wait_stage::STILL_WAITING } else { wait_stage::WAITING };
-        emit(socket, stage, requests, waited, reading);
+        if budget::admit(socket, shed::OTHER_FAILURES) {
+            let stage = if is_repeat { wait_stage::STILL_WAITING } else { wait_stage::WAITING };
+            emit(socket, stage, requests, waited, reading);
+        }
     }
     0
 }

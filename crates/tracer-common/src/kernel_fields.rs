@@ -20,7 +20,7 @@ const NO_ANCESTORS: Option<&str> = Some("the first connections of a pod whose ad
 const NO_GROUP: Option<&str> = Some("which sockets belong to a sidecar in the interception mode TPROXY");
 const NO_USERNS: Option<&str> = Some("the users and groups of a pod with `hostUsers: false`");
 const NO_ICMP: Option<&str> =
-    Some("the ICMP error of a failed connect, in applications that read SO_ERROR before closing the socket");
+    Some("whether a RST or an ICMP error refused a connect, and an ICMP error that the application has fetched");
 const NO_OPEN_SOCKETS: Option<&str> = Some("sockets that were open before the daemon started");
 const NO_ACCEPT_QUEUE: Option<&str> = Some("SYNs that a full accept queue drops");
 const NO_DROPS: Option<&str> = Some("dropped packets");
@@ -79,6 +79,7 @@ macro_rules! with_kernel_fields {
             SOCK_EXTERR_SKB__ERRNO: "sock_exterr_skb", "ee.ee_errno", NO_ICMP;
             NET_DEVICE__NET: "net_device", "nd_net.net", NO_NETNS;
             TCP_SOCK__SPORT: "tcp_sock", "inet_conn.icsk_inet.inet_sport", REQUIRED;
+            TCP_SOCK__LRCVTIME: "tcp_sock", "inet_conn.icsk_ack.lrcvtime", Some("an accept that the kernel did not report on a busy CPU");
             TCP_SOCK__SND_UNA: "tcp_sock", "snd_una", REQUIRED;
             TCP_SOCK__SND_NXT: "tcp_sock", "snd_nxt", Some("the size of the payload on which a connection hangs");
             TCP_SOCK__SEGS_IN: "tcp_sock", "segs_in", Some("whether the peer of a hanging connection is alive");

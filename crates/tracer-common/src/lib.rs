@@ -5,6 +5,7 @@
 //! assertions at the end of this file check the size of each structure. If you change a structure, adapt both crates.
 #![no_std]
 
+pub mod budget;
 pub mod dialogue;
 pub mod dns;
 mod kernel_fields;
@@ -126,10 +127,10 @@ pub struct DropBody {
     pub flags: u32,
 }
 
-/// Body of [`kind::OPEN`]. This event reports a socket that was opened before the probes started, or a socket that the
-/// probes cannot track because their maps are full.
+/// Body of [`kind::OPEN`]. This event reports a socket whose earlier or later events may be missing: it is older than
+/// the probes, was past its budget, is unread, or found no room in the maps.
 ///
-/// In the first case, the event bypasses the ring buffer: the daemon reads it from the output of the eBPF iterator
+/// At the start, the event bypasses the ring buffer: the daemon reads it from the output of the eBPF iterator
 /// `open_sockets`.
 #[repr(C)]
 #[derive(Clone, Copy)]
@@ -172,7 +173,9 @@ pub mod kind {
     pub const ANSWER: u32 = 7;
     pub const STALL: u32 = 8;
     pub const WAIT: u32 = 9;
-    pub const COUNT: u32 = 10;
+    /// The socket's container is past its budget. The body is empty.
+    pub const SHED: u32 = 10;
+    pub const COUNT: u32 = 11;
 }
 
 /// Bits of `SocketInfo::flags`.
@@ -181,6 +184,8 @@ pub mod socket_flags {
     pub const TRANSPARENT: u32 = 1;
     /// A process with the group [`PROXY_GID`](crate::PROXY_GID) created the socket.
     pub const PROXY_GROUP: u32 = 2;
+    /// The socket is the node's own, and the programs on packets are not attached to its cgroup yet.
+    pub const UNREAD: u32 = 4;
 }
 
 /// The group of Istio's proxies. In the interception mode TPROXY, a sidecar runs as root, and always with this group.
@@ -190,16 +195,18 @@ pub const PROXY_GID: u32 = 1337;
 pub mod cgroup_scope {
     /// The value of a cgroup that is not in the map.
     pub const UNKNOWN: u8 = 0;
-    /// This node's own processes.
+    /// This node's own processes. The programs on packets are not attached there.
     pub const NODE: u8 = 1;
     /// This node's pods.
     pub const PODS: u8 = 2;
     /// Another node on the same kernel, or the machine that runs these nodes.
     pub const OTHER_NODE: u8 = 3;
+    /// Processes of this node that have talked to a pod. The programs on packets are attached there.
+    pub const CALLERS: u8 = 4;
 
     /// A key that is no cgroup's id. The probes use the map only while it has this key.
     pub const ENABLED: u64 = u64::MAX;
-    pub const MAX_ENTRIES: u32 = 256;
+    pub const MAX_ENTRIES: u32 = 512;
 }
 
 /// Bits of `ConnectBody::flags` and `AcceptBody::flags`.
@@ -289,7 +296,9 @@ pub mod counter {
     pub const RECOVERED: u32 = UNTRACKED + 1;
     /// Drops that were counted but not emitted as events, because of the rate limit.
     pub const RATE_LIMITED: u32 = RECOVERED + 1;
-    pub const COUNT: u32 = RATE_LIMITED + 1;
+    /// Changes whenever a count of a budget does.
+    pub const SHED: u32 = RATE_LIMITED + 1;
+    pub const COUNT: u32 = SHED + 1;
 }
 
 /// Bit that is set in a socket cookie if the probes assigned the cookie themselves. They assign cookies to sockets that

@@ -5,7 +5,7 @@
 //! if several pods share the node's network namespace and IP address (trap 16 in `docs/kernel.md`).
 
 use std::collections::{HashMap, HashSet};
-use std::fs::{self, File};
+use std::fs;
 use std::os::unix::fs::{DirEntryExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -140,14 +140,7 @@ fn parse_pod_uid(name: &str) -> Option<Name> {
 
 const MOUNTINFO: &str = "/proc/self/mountinfo";
 
-/// Opens the root of cgroup2, to which the probes for cgroup hooks are attached. The error message gives the cause and,
-/// if possible, what to do about it.
-pub(super) fn open_cgroup2(configured: Option<&Path>) -> Result<File, String> {
-    let path = find_cgroup2(configured)?;
-    File::open(&path).map_err(|error| format!("{}: {error}", path.display()))
-}
-
-/// Returns the mount point of cgroup2.
+/// Returns the mount point of cgroup2. The error message gives the cause and, if possible, what to do about it.
 pub(super) fn find_cgroup2(configured: Option<&Path>) -> Result<PathBuf, String> {
     let path = configured.map_or_else(find_mount, |path| Ok(path.to_owned()))?;
     // Every directory of cgroup2 has this file, and no other directory does.

@@ -6,6 +6,7 @@
 
 mod dialogue;
 
+use std::collections::HashSet;
 use std::mem::{offset_of, size_of};
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -16,8 +17,8 @@ use tracer_common::{
     SynRetransmitBody, TCP_LISTEN, close_flags, connect_flags, direction, kind, tcp_flags,
 };
 use tracer_engine::socket::{
-    Close, ConnectError, Direction, DroppedSegment, FinSender, Handshake, KernelEvent, Reset, Segment, Socket,
-    SocketChange, SocketEvent, SocketOwner, Transparency, Unreachable,
+    Close, ConnectError, Direction, DroppedSegment, FinSender, Handshake, KernelEvent, Reset, Segment, ShedCounts,
+    ShedEvent, Socket, SocketChange, SocketEvent, SocketOwner, Transparency, Unreachable,
 };
 use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, NetNs};
 
@@ -42,9 +43,8 @@ pub enum DecodeError {
 #[derive(Clone, Debug, Default)]
 pub struct Decoder {
     pub reasons: DropReasons,
-    /// Whether the hook for received resets is attached. Both a RST and an ICMP error can make a connect fail with
-    /// ECONNREFUSED. If the hook is attached and saw no RST, the cause must have been an ICMP error.
-    pub sees_resets: bool,
+    /// The cgroups with sockets whose packets are not read. The caller empties this.
+    pub unread: HashSet<CgroupId>,
     pub http2: Http2Connections,
 }
 
@@ -83,11 +83,15 @@ impl Decoder {
         let at = Ktime(header.u64(offset_of!(EventHeader, at)));
         let socket = decode_socket(&header);
         let body = WireBytes(body);
+        let flags = header.u32(offset_of!(EventHeader, socket) + offset_of!(SocketInfo, flags));
+        if flags & tracer_common::socket_flags::UNREAD != 0 && kind != EventKind::Close {
+            self.unread.insert(socket.owner.cgroup);
+        }
         if kind == EventKind::Close {
             self.http2.close(socket.cookie);
         }
         let change = match kind {
-            EventKind::Connect => self.decode_connect(&body, at, socket.local.port),
+            EventKind::Connect => decode_connect(&body, at, socket.local.port),
             EventKind::SynRetransmit => SocketChange::SynRetransmitted {
                 since: body.time(offset_of!(SynRetransmitBody, since)).unwrap_or(at),
                 count: u8::try_from(body.u32(offset_of!(SynRetransmitBody, count))).unwrap_or(u8::MAX),
@@ -111,25 +115,15 @@ impl Decoder {
             EventKind::Stall => SocketChange::Stalled(dialogue::decode_stall(&body, at)),
             EventKind::Open if body.u32(offset_of!(OpenBody, state)) == TCP_LISTEN => SocketChange::Listening,
             EventKind::Open => SocketChange::Found,
+            EventKind::Shed => {
+                let (SocketOwner { netns, cgroup, .. }, ip) = (socket.owner, socket.local.ip);
+                let counts = ShedCounts::default();
+                let marker = ShedEvent { at, netns, cgroup, ip, counts, casts_doubt: true, hides_peers: false };
+                return Ok(Some(KernelEvent::Shed(marker)));
+            }
             EventKind::Drop => return Ok(Some(KernelEvent::Dropped(self.decode_drop(&body, at, &socket)))),
         };
         Ok(Some(KernelEvent::Socket(SocketEvent { at, socket, change })))
-    }
-
-    fn decode_connect(&self, body: &WireBytes<'_>, at: Ktime, local_port: u16) -> SocketChange {
-        let since = body.time(offset_of!(ConnectBody, since)).unwrap_or(at);
-        let flags = body.u32(offset_of!(ConnectBody, flags));
-        let handshake = body.handshake(offset_of!(ConnectBody, client_isn), offset_of!(ConnectBody, server_isn));
-        if flags & connect_flags::FAILED != 0 {
-            let by_icmp = self.sees_resets && flags & connect_flags::RESET_RECEIVED == 0;
-            let error = match connect_error(body.u32(offset_of!(ConnectBody, error)), local_port) {
-                ConnectError::Refused if by_icmp => ConnectError::RefusedByIcmp,
-                error => error,
-            };
-            let client_isn = (error != ConnectError::NoLocalPort).then_some(handshake.client_isn);
-            return SocketChange::ConnectFailed { since, error, client_isn };
-        }
-        SocketChange::Connected { since, handshake: (flags & connect_flags::HANDSHAKE != 0).then_some(handshake) }
     }
 
     fn decode_drop(&self, body: &WireBytes<'_>, at: Ktime, socket: &Socket) -> DroppedSegment {
@@ -152,6 +146,22 @@ impl Decoder {
     }
 }
 
+fn decode_connect(body: &WireBytes<'_>, at: Ktime, local_port: u16) -> SocketChange {
+    let since = body.time(offset_of!(ConnectBody, since)).unwrap_or(at);
+    let flags = body.u32(offset_of!(ConnectBody, flags));
+    let handshake = body.handshake(offset_of!(ConnectBody, client_isn), offset_of!(ConnectBody, server_isn));
+    if flags & connect_flags::FAILED != 0 {
+        let by_icmp = flags & connect_flags::RESET_RECEIVED == 0;
+        let error = match connect_error(body.u32(offset_of!(ConnectBody, error)), local_port) {
+            ConnectError::Refused if by_icmp => ConnectError::RefusedByIcmp,
+            error => error,
+        };
+        let client_isn = (error != ConnectError::NoLocalPort).then_some(handshake.client_isn);
+        return SocketChange::ConnectFailed { since, error, client_isn };
+    }
+    SocketChange::Connected { since, handshake: (flags & connect_flags::HANDSHAKE != 0).then_some(handshake) }
+}
+
 /// Returns the kind in the header of a record, so that the caller can also count malformed records by kind.
 pub(super) fn claimed_kind(bytes: &[u8]) -> Option<EventKind> {
     parse_kind(WireBytes(bytes).u32(offset_of!(EventHeader, kind)))
@@ -171,6 +181,7 @@ fn parse_kind(kind: u32) -> Result<EventKind, DecodeError> {
         kind::ANSWER => Ok(EventKind::Answer),
         kind::STALL => Ok(EventKind::Stall),
         kind::WAIT => Ok(EventKind::Wait),
+        kind::SHED => Ok(EventKind::Shed),
         other => Err(DecodeError::Kind(other)),
     }
 }
@@ -192,6 +203,7 @@ fn size_of_body(kind: EventKind) -> usize {
         EventKind::Answer => size_of::<AnswerBody>(),
         EventKind::Stall => size_of::<StallBody>(),
         EventKind::Wait => size_of::<WaitBody>(),
+        EventKind::Shed => 0,
     }
 }
 
@@ -372,7 +384,7 @@ mod tests {
     /// Decodes a record as if the kernel had only one drop reason and all hooks were attached.
     fn decode(bytes: &[u8]) -> Result<KernelEvent, DecodeError> {
         let reasons = DropReasons::new(vec![(12, "NETFILTER_DROP".into())]);
-        let event = Decoder { reasons, sees_resets: true, ..Decoder::default() }.decode(bytes)?;
+        let event = Decoder { reasons, ..Decoder::default() }.decode(bytes)?;
         event.ok_or(DecodeError::Body { kind: EventKind::Answer, length: bytes.len() })
     }
 
@@ -443,15 +455,18 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_without_a_rst_came_by_icmp_if_resets_are_seen() {
-        let mut record = RecordBuilder::new(kind::CONNECT);
-        record.u64(900).u32(7).u32(0).u32(connect_flags::FAILED).u32(ECONNREFUSED);
-        let error =
-            |sees_resets| match (Decoder { sees_resets, ..Decoder::default() }).decode(&record.0).map(Option::unwrap) {
+    fn a_refusal_without_a_rst_came_by_icmp() {
+        let error = |flags| {
+            let mut record = RecordBuilder::new(kind::CONNECT);
+            match decode(&record.u64(900).u32(7).u32(0).u32(connect_flags::FAILED | flags).u32(ECONNREFUSED).0) {
                 Ok(KernelEvent::Socket(SocketEvent { change: SocketChange::ConnectFailed { error, .. }, .. })) => error,
                 other => panic!("{other:?}"),
-            };
-        assert_eq!((error(true), error(false)), (ConnectError::RefusedByIcmp, ConnectError::Refused));
+            }
+        };
+        assert_eq!(
+            (error(0), error(connect_flags::RESET_RECEIVED)),
+            (ConnectError::RefusedByIcmp, ConnectError::Refused)
+        );
     }
 
     /// A packet that a firewall drops on arrival has no socket, so the addresses come from the packet.

@@ -10,7 +10,7 @@ pub enum EventKind {
     Close,
     /// A single dropped segment.
     Drop,
-    /// A socket that is older than the probes, or that did not fit into their maps.
+    /// A socket that is older than the probes, or whose events are missing for another reason.
     Open,
     /// An HTTP/1 error, or a piece of an HTTP/2 answer.
     Answer,
@@ -18,6 +18,8 @@ pub enum EventKind {
     Stall,
     /// Requests that have waited for their answer.
     Wait,
+    /// A container is past its budget.
+    Shed,
 }
 
 impl EventKind {
@@ -32,6 +34,7 @@ impl EventKind {
         Self::Answer,
         Self::Stall,
         Self::Wait,
+        Self::Shed,
     ];
 
     /// Returns the name of the kind in metric labels.
@@ -47,6 +50,7 @@ impl EventKind {
             Self::Answer => "answer",
             Self::Stall => "stall",
             Self::Wait => "wait",
+            Self::Shed => "shed",
         }
     }
 }

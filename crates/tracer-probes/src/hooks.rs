@@ -40,17 +40,12 @@ pub(super) enum AttachPoint {
     Cgroup(CgroupSkbAttachType),
 }
 
-/// All hooks. Their programs do nothing until the last one is attached, so the order does not matter.
-pub(super) const HOOKS: [Hook; 15] = [
-    DESTROY_SOCK,
-    RECEIVE_RESET,
-    SEND_RESET,
+/// All hooks. Their programs do nothing until the last one is attached. The target of a jump comes after its source.
+pub(super) const HOOKS: [Hook; 10] = [
     RETRANSMIT,
-    ERROR_REPORT,
     FIRST_BYTES_SENT,
     FIRST_BYTES_RECEIVED,
     SET_STATE,
-    CONG_STATE_SET,
     KFREE_SKB,
     OPEN_SOCKETS,
     GONE_SOCKETS,
@@ -62,9 +57,8 @@ pub(super) const HOOKS: [Hook; 15] = [
 /// The hook for state changes.
 pub(super) const STATE_CHANGES: &str = "inet_sock_set_state";
 /// The hooks that recover missed state changes. The kernel sometimes skips the program of `inet_sock_set_state` (see
-/// `CONG_STATE_SET`). If all hooks in this list are attached, they report every state change that was skipped.
-pub(super) const STATE_RECOVERY: [&str; 4] =
-    ["tcp_cong_state_set", "tcp_destroy_sock", "cgroup_skb/egress", "cgroup_skb/ingress"];
+/// `SET_STATE`). If all hooks in this list are attached, they report the state changes that were skipped.
+pub(super) const STATE_RECOVERY: [&str; 3] = [FIRST_BYTES_SENT.name, FIRST_BYTES_RECEIVED.name, WAIT_SCAN];
 /// The hook for dropped packets. If the kernel skips its program, that does not count as a missed event, because the
 /// engine never draws conclusions from the absence of a drop.
 pub(super) const DROPS: &str = "kfree_skb";
@@ -76,15 +70,30 @@ pub(super) const DNS: [&str; 2] = [DNS_RECEIVED.name, DNS_SENT.name];
 pub(super) const GONE_SOCKET_SCAN: &str = "gone_sockets";
 /// The scan for requests that hang.
 pub(super) const WAIT_SCAN: &str = "waiting_requests";
-/// The hook for received resets. Without it, the probes cannot know whether a connect was refused by a RST or by an
-/// ICMP error.
-pub(super) const RECEIVED_RESETS: &str = "tcp_receive_reset";
+
+/// A program on packets that another one starts, through a map of programs. Each attached program costs every packet.
+pub(super) struct Jump {
+    pub from: &'static str,
+    pub to: &'static str,
+    pub map: &'static str,
+}
+
+pub(super) const JUMPS: [Jump; 2] = [
+    Jump { from: FIRST_BYTES_SENT.name, to: DNS_SENT.name, map: "DNS_SENT" },
+    Jump { from: FIRST_BYTES_RECEIVED.name, to: DNS_RECEIVED.name, map: "DNS_RECEIVED" },
+];
 
 /// Runs in `inet_sk_state_store`, at every state change of a TCP socket: connect, accept, failure, close.
 ///
 /// The change to SYN_SENT always happens in the thread that calls connect(2), so the probes record the thread's id at
 /// that moment. Later changes often happen in a softirq, where the current thread is unrelated to the socket. A
 /// connection counts as accepted when its handshake is complete, and not when the application calls accept(2).
+///
+/// The kernel sets a socket's error before it changes the state, so the close also shows a reset or an ICMP error.
+///
+/// Linux 6.1 and later skip a tracing program that is already running on the same CPU. For example, the program is handling
+/// a connect when a softirq interrupts it and accepts another connection. On a busy CPU, about one in several thousand
+/// state changes is skipped. The hooks of `STATE_RECOVERY` report it later.
 ///
 /// Misses: SYNs that a listener drops, and connects that fail before SYN_SENT, for example because there is no route
 /// (trap 17). Since 4.16; with BTF since 5.5.
@@ -94,66 +103,6 @@ const SET_STATE: Hook = Hook {
     point: AttachPoint::Tracepoint(STATE_CHANGES),
     required: true,
     without: "everything",
-};
-
-/// `tcp_ca_openreq_child`, for every socket that a listener creates, before the socket becomes ESTABLISHED.
-///
-/// Linux 6.1 and later skip a tracing program that is already running on the same CPU. For example, the program of
-/// `inet_sock_set_state` is handling a connect when a softirq interrupts it and accepts another connection. The program
-/// does not run for that accept. On a busy CPU, about one in several thousand state changes is skipped.
-///
-/// The hook `tcp_cong_state_set` runs before the accept, and starts to track the new socket. If the kernel then skips
-/// the program of `inet_sock_set_state` for the accept, a later hook sees that the socket is tracked but was never
-/// reported. That hook reports the accept instead. It does so at the socket's next packet with payload, or at its
-/// close. Since 5.19.
-const CONG_STATE_SET: Hook = Hook {
-    name: "tcp_cong_state_set",
-    program: "tcp_cong_state_set",
-    point: AttachPoint::Tracepoint("tcp_cong_state_set"),
-    required: false,
-    without: "some accepted connections on a busy CPU, which count as missed",
-};
-
-/// `tcp_v4_destroy_sock`, for every TCP socket that is destroyed.
-///
-/// If the socket is still tracked, its close was not reported: the kernel skipped the program of `inet_sock_set_state`,
-/// or the ring buffer was full. The program of `tcp_destroy_sock` then reports the close. Misses: the socket's last TCP
-/// state before CLOSE, which would show which side closed first. Since 4.15; with BTF since 5.5.
-const DESTROY_SOCK: Hook = Hook {
-    name: "tcp_destroy_sock",
-    program: "tcp_destroy_sock",
-    point: AttachPoint::Tracepoint("tcp_destroy_sock"),
-    required: false,
-    without: "some closed connections on a busy CPU, which count as missed",
-};
-
-/// `tcp_reset`, when a socket accepts a RST, right before it goes to CLOSE.
-///
-/// CLOSE alone does not distinguish a reset from an abort or a timeout. The socket's error (`sk_err`) would distinguish
-/// them, but it is cleared as soon as the application fetches it. Misses: a RST that belongs to no socket, or lies
-/// outside of the receive window. Since 4.15; with BTF since 5.5.
-const RECEIVE_RESET: Hook = Hook {
-    name: RECEIVED_RESETS,
-    program: "tcp_receive_reset",
-    point: AttachPoint::Tracepoint("tcp_receive_reset"),
-    required: false,
-    without: "resets by the peer, and whether a RST or an ICMP error refused a connection",
-};
-
-/// `tcp_v4_send_reset`, `tcp_v6_send_reset` and `tcp_send_active_reset`.
-///
-/// The probes need this hook for resets that are sent before the socket goes to CLOSE. If the application closes a
-/// socket with unread data or with SO_LINGER 0, the reset comes after CLOSE. The probes infer such a reset from the
-/// socket's last TCP state before CLOSE.
-///
-/// Misses: resets that belong to no socket. Also misses the reset that the kernel sends if data arrives after the
-/// socket has gone from FIN_WAIT2 to CLOSE. Since 4.15; with BTF since 5.5.
-const SEND_RESET: Hook = Hook {
-    name: "tcp_send_reset",
-    program: "tcp_send_reset",
-    point: AttachPoint::Tracepoint("tcp_send_reset"),
-    required: false,
-    without: "resets that this node sends before it closes the socket",
 };
 
 /// `__tcp_retransmit_skb`. The program reports only a SYN's first retransmission (after one second) and its third. On
@@ -167,19 +116,6 @@ const RETRANSMIT: Hook = Hook {
     point: AttachPoint::Tracepoint("tcp_retransmit_skb"),
     required: false,
     without: "unanswered connection attempts until they time out, and connections that hang",
-};
-
-/// `sk_error_report`, for every error of a socket. Only errors that answer a SYN are used.
-///
-/// The probes need this hook if an ICMP error, such as "no route to host", arrives while connect(2) holds the socket's
-/// lock. In that case, the application can fetch the error, and thereby clear it, before the socket closes (trap 23).
-/// Without this hook, the probes would see no error, as if the application had abandoned the connect. Since 5.15.
-const ERROR_REPORT: Hook = Hook {
-    name: "inet_sk_error_report",
-    program: "inet_sk_error_report",
-    point: AttachPoint::Tracepoint("inet_sk_error_report"),
-    required: false,
-    without: "some ICMP errors that answer a connect, which then looks abandoned",
 };
 
 /// `kfree_skb_reason`, for every discarded packet buffer, with the kernel's reason.
@@ -205,8 +141,8 @@ const KFREE_SKB: Hook = Hook {
 /// `ip_finish_output` and `ip6_finish_output`, for every packet that a socket sends. Segmentation comes later, so a
 /// whole ClientHello is one packet here.
 ///
-/// The first payload shows the protocol, the host and the kind of TLS. The program is attached to the root of cgroup2,
-/// so it sees every socket of the node. It also sees the last ACK of a client's handshake. If the kernel skipped
+/// The first payload shows the protocol, the host and the kind of TLS. `packet_hooks` says where the program is
+/// attached. It also sees the last ACK of a client's handshake. If the kernel skipped
 /// `inet_sock_set_state` for that connect, this program reports the connect instead. Of later payload, it reports
 /// only error answers. Needs CAP_NET_ADMIN and the host's cgroup2. Since 4.10; with `bpf_jiffies64` since 5.6.
 const FIRST_BYTES_SENT: Hook = Hook {
@@ -236,8 +172,7 @@ const FIRST_BYTES_RECEIVED: Hook = Hook {
     without: "the protocol, Host and TLS of received data (first bytes), and full accept queues",
 };
 
-/// The same place as `cgroup_skb/ingress`, for the answers of DNS servers. It is attached before `DNS_SENT`, so that no
-/// question seems to lack its answer.
+/// The same place as `cgroup_skb/ingress`, for the answers of DNS servers.
 ///
 /// Misses: DNS over TLS or HTTPS, and servers on other ports than 53. Requirements: as for `cgroup_skb/egress`. Since
 /// 5.8, for the helpers that return a packet's cgroup.
@@ -278,8 +213,8 @@ const OPEN_SOCKETS: Hook = Hook {
 
 /// A scan of the tracked sockets every few minutes. It finds sockets that ended without a reported close (trap 20).
 ///
-/// On 6.18, in some test runs, the kernel did not report the close of one or two of 100,000 sockets. `tcp_destroy_sock`
-/// and perf did not see these closes either. The cause is unknown: the kernel had not skipped any program in these
+/// On 6.18, in some test runs, the kernel did not report the close of one or two of 100,000 sockets. Nor did perf
+/// see these closes. The cause is unknown: the kernel had not skipped any program in these
 /// runs.
 ///
 /// Each tracked socket has an entry with the address of its `struct sock` in kernel memory. The scan checks whether the
@@ -298,15 +233,21 @@ const GONE_SOCKETS: Hook = Hook {
 };
 
 /// Scans the tracked sockets for requests that wait, and for servers that do not read them. The daemon runs it like
-/// `GONE_SOCKETS`, because a connection that hangs has no packets. Misses: a server that has read the request, which looks
-/// like a long poll. Since 5.13.
+/// `GONE_SOCKETS`, because a connection that hangs has no packets. It also reports the closes that are late. Misses: a
+/// server that has read the request, which looks like a long poll. Since 5.13.
 const WAITING_REQUESTS: Hook = Hook {
     name: WAIT_SCAN,
     program: WAIT_SCAN,
     point: AttachPoint::OnDemand,
     required: false,
-    without: "a request that hangs, until its client gives up",
+    without: "a request that hangs, until its client gives up, and some closes on a busy CPU",
 };
+
+impl HookStatus {
+    pub(super) fn is_attached(&self, name: &str) -> bool {
+        self.name == name && self.state == HookState::Attached
+    }
+}
 
 impl Hook {
     /// Returns the hook's status, or an error if it is required and not available.

@@ -3,6 +3,7 @@
 //! No other crate depends on aya, on the kernel's BTF or on the wire format of the events.
 
 mod btf;
+mod budgets;
 mod cgroup_mount;
 mod cgroups;
 mod conntrack;
@@ -13,10 +14,12 @@ mod event_kind;
 mod hooks;
 mod loader;
 mod node_cgroups;
+mod packet_hooks;
 pub mod payload;
 mod requirements;
 mod ring;
 mod scope;
+mod traced_cgroups;
 
 use std::fs::File;
 use std::io::Read;
@@ -29,6 +32,7 @@ use tracer_istio::net::Ktime;
 use tracer_system::clock;
 use tracer_system::memory;
 
+use budgets::BudgetReader;
 pub use cgroup_mount::{BlindMount, ExpectedPods, MountCoverage};
 use cgroups::CgroupOwners;
 pub use conntrack::ConntrackWatch;
@@ -57,6 +61,8 @@ pub struct ProbeConfig {
     pub cgroup2: Option<PathBuf>,
     /// Size of the ring buffer in bytes: a power of two from 4096 to 1 GiB.
     pub ring_bytes: u32,
+    /// Whether busy containers get fewer events while the ring has a backlog. Tests of lost events turn it off.
+    pub sheds_on_backlog: bool,
     /// Number of open sockets that can always be tracked. The probes' maps often have room for more sockets, but this
     /// is not guaranteed. `EventCounts::untracked` counts the sockets that do not fit.
     pub max_sockets: u32,
@@ -83,6 +89,7 @@ pub struct Probes {
     cgroups: CgroupOwners,
     drops: DropCounter,
     dns: DnsReader,
+    budgets: BudgetReader,
     /// Value of `EventRing::dropped_segments` when the drops were last counted.
     dropped_segments: u64,
     reasons: DropReasons,
@@ -141,7 +148,8 @@ impl Default for ProbeConfig {
             first_bytes: true,
             dns: true,
             cgroup2: None,
-            ring_bytes: 4 << 20,
+            ring_bytes: 8 << 20,
+            sheds_on_backlog: true,
             max_sockets: 65_536,
             pod_budget: Some(2000),
             array: requirements::has_compare_and_swap(),
@@ -161,15 +169,16 @@ impl Probes {
         let started = clock::ktime();
         let probes = {
             let layout = loader::read_kernel_layout()?;
-            let LoadedProbes { hooks, maps, drops, dns, scope, open_sockets } = HookSet::load(config, &layout)?;
-            let (reasons, sees_resets) = (layout.reasons.clone(), hooks.sees_received_resets());
-            let decoder = Decoder { reasons, sees_resets, ..Decoder::default() };
+            let LoadedProbes { hooks, maps, drops, dns, budgets, scope, open_sockets } =
+                HookSet::load(config, &layout)?;
+            let decoder = Decoder { reasons: layout.reasons.clone(), ..Decoder::default() };
             Self {
                 hooks,
                 ring: EventRing::open(maps, decoder)?,
                 cgroups: CgroupOwners::new(cgroups::find_cgroup2(config.cgroup2.as_deref()).ok()),
                 drops: DropCounter::new(drops),
                 dns: DnsReader::new(dns),
+                budgets: BudgetReader::new(budgets),
                 dropped_segments: 0,
                 reasons: layout.reasons,
                 scope: Some(scope),
@@ -208,6 +217,14 @@ impl Probes {
         events
     }
 
+    /// Returns the counts of what the probes have left out since the last call. Call this about once a second.
+    pub fn take_shed_counts(&mut self, now: Ktime) -> Result<Vec<KernelEvent>, ProbeError> {
+        let counts = self.budgets.take_events(now, self.ring.shed_changes()?);
+        let mut events = counts.into_iter().map(KernelEvent::Shed).collect();
+        self.cgroups.add_owner_events(&mut events);
+        Ok(events)
+    }
+
     /// Returns how many DNS answers have left the kernel so far.
     pub fn count_dns_answers(&self) -> u64 {
         self.dns.count_records()
@@ -242,7 +259,7 @@ impl Probes {
                 event.at = self.started;
             }
         }
-        self.cgroups.add_owner_events(out);
+        self.look_up_cgroups(out);
         Ok(())
     }
 
@@ -257,7 +274,7 @@ impl Probes {
         gone.map_err(|error| ProbeError::failed("look for closed sockets")(error.to_string()))
     }
 
-    /// Scans the tracked sockets for requests that hang. Their events arrive through `Probes::read`.
+    /// Scans the tracked sockets for requests that hang, and for closes that are late. Their events arrive through `Probes::read`.
     pub fn find_waiting_requests(&self) -> Result<(), ProbeError> {
         let run = self.hooks.run_on_demand(hooks::WAIT_SCAN, [0, 0]).transpose();
         run.map(drop).map_err(|error| ProbeError::failed("look for requests that hang")(error.to_string()))
@@ -283,14 +300,25 @@ impl Probes {
     /// loses nothing.
     pub async fn read(&mut self, out: &mut Vec<KernelEvent>) -> Result<(), ProbeError> {
         self.ring.read(out).await?;
-        self.cgroups.add_owner_events(out);
+        self.look_up_cgroups(out);
         Ok(())
     }
 
     /// Appends all available events without waiting. After `detach`, no further events follow.
     pub fn drain(&mut self, out: &mut Vec<KernelEvent>) {
         self.ring.drain(out);
-        self.cgroups.add_owner_events(out);
+        self.look_up_cgroups(out);
+    }
+
+    /// Adds the owners of new cgroups to the events, and starts to read the packets of the node's new callers.
+    fn look_up_cgroups(&mut self, events: &mut Vec<KernelEvent>) {
+        self.cgroups.add_owner_events(events);
+        let unread = self.ring.unread_cgroups();
+        if !unread.is_empty()
+            && let Err(error) = self.hooks.cgroups().lock().add_callers(unread, clock::ktime())
+        {
+            tracing::warn!("cannot read the packets of a process of the node: {error}; its flows may be undetermined");
+        }
     }
 
     /// Returns how many events were emitted, decoded and lost. This costs about fifty system calls, so do not call it

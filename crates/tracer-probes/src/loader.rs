@@ -8,21 +8,22 @@ use std::io::{self, Read};
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
 
-use aya::maps::{Array, Map, MapData, PerCpuArray, RingBuf};
+use aya::maps::{Array, Map, MapData, PerCpuArray, ProgramArray, RingBuf};
 use aya::programs::iter::Iter;
-use aya::programs::{
-    BtfTracePoint, CgroupAttachMode, CgroupSkb, CgroupSkbAttachType, Program, ProgramError, RawTracePoint,
-};
+use aya::programs::{BtfTracePoint, CgroupSkb, Program, ProgramError, ProgramFd, RawTracePoint};
 use aya::{Btf, Ebpf, EbpfLoader, Endianness, RawTracePointRunOptions, TestRun, include_bytes_aligned};
 use aya_log::EbpfLogger;
 use tracer_common::{ABSENT, KERNEL_FIELDS, KernelField, NO_SOCKET_ARRAY};
 
 use super::btf::KernelTypes;
+use super::budgets::BudgetMap;
 use super::dns::{self, DnsMaps};
 use super::drops::{DropMaps, DropReasons};
 use super::hooks::{self, AttachPoint, HOOKS, Hook};
+use super::packet_hooks::PacketHooks;
 use super::ring::RingMaps;
 use super::scope::TraceScope;
+use super::traced_cgroups::SharedCgroups;
 use super::{FieldStatus, HookState, HookStatus, ProbeConfig, ProbeError, cgroups, requirements};
 
 /// The object file with the eBPF programs. `cargo xtask generate` compiles it from `tracer-ebpf`.
@@ -38,6 +39,11 @@ const SLICES: u32 = 16;
 /// The arguments are a number and a mask. The program checks a socket if `cookie & mask == number`, where the cookie is
 /// the socket's id. With the number 1 and the mask 0, this is never true.
 const EMPTY_SLICE: [u64; 2] = [1, 0];
+
+/// The largest length of the array of sockets. Unlike the overflow map, it takes its memory at the start.
+const MAX_SLOTS: u32 = 1 << 16;
+/// A larger budget would overflow the probes' sums.
+const MAX_POD_BUDGET: u32 = 10_000_000;
 
 const VMLINUX: &str = "/sys/kernel/btf/vmlinux";
 
@@ -70,6 +76,7 @@ pub(super) struct HookSet {
     object: Option<Ebpf>,
     /// The probes' map `ACTIVE`, which starts and stops all programs at the same moment.
     active: Array<MapData, u32>,
+    cgroups: SharedCgroups,
     statuses: Vec<HookStatus>,
 }
 
@@ -78,6 +85,7 @@ pub(super) struct LoadedProbes {
     pub maps: RingMaps,
     pub drops: DropMaps,
     pub dns: DnsMaps,
+    pub budgets: BudgetMap,
     pub scope: TraceScope,
     /// Output of the iterator over open sockets, if it could be attached.
     pub open_sockets: Option<File>,
@@ -163,22 +171,18 @@ impl HookSet {
         let drops = DropMaps { pairs: take_map(&mut object, "DROPS")?, reasons: take_map(&mut object, "REASONS")? };
         let dns = take_dns_maps(&mut object)?;
         let mut active: Array<MapData, u32> = take_map(&mut object, "ACTIVE")?;
-        // Set the scope before anything is attached, so that nothing outside of it is ever reported.
-        let cgroups = Some(take_map(&mut object, "CGROUPS")?).filter(|_| layout.has_cgroup_fields());
-        let scope = TraceScope::open(take_map(&mut object, "SCOPE")?, cgroups, config)
-            .map_err(|error| ProbeError::failed("set the addresses to trace")(error.to_string()))?;
-
+        let budgets = take_map(&mut object, "BUDGETS")?;
         let cgroup = if !config.first_bytes {
             Err(HookState::Off)
         } else if requirements::can_attach_to_cgroups() {
-            cgroups::open_cgroup2(config.cgroup2.as_deref()).map_err(|why| HookState::Absent { why })
+            cgroups::find_cgroup2(config.cgroup2.as_deref()).map_err(|why| HookState::Absent { why })
         } else {
             Err(HookState::Absent {
                 why: "capability NET_ADMIN is missing, add it to securityContext.capabilities".to_owned(),
             })
         };
         let mut statuses = Vec::with_capacity(HOOKS.len());
-        let mut open_sockets = None;
+        let (mut open_sockets, mut packets) = (None, PacketHooks::default());
         for hook in &HOOKS {
             let state = match (hook.point, &cgroup) {
                 (AttachPoint::Tracepoint(name), _) => match layout.why_useless(name) {
@@ -192,17 +196,34 @@ impl HookSet {
                 }
                 (AttachPoint::OnDemand, _) => load_on_demand(&mut object, hook)?,
                 (AttachPoint::Cgroup(_), _) if !config.dns && hooks::DNS.contains(&hook.name) => HookState::Off,
-                (AttachPoint::Cgroup(direction), Ok(cgroup)) => attach_to_cgroup(&mut object, hook, cgroup, direction)?,
+                (AttachPoint::Cgroup(direction), Ok(cgroup)) => {
+                    let is_attached = |name| statuses.iter().any(|hook: &HookStatus| hook.is_attached(name));
+                    let jump = hooks::JUMPS.iter().find(|jump| jump.to == hook.name && is_attached(jump.from));
+                    let map = jump.filter(|_| jumps_to_dns(config)).map(|jump| jump.map);
+                    match load_for_packets(&mut object, hook)? {
+                        Err(error) => hook_state::<()>(hook, Err(error)),
+                        Ok(program) => match map {
+                            Some(map) => set_jump(&mut object, map, &program)?,
+                            None => io_state(packets.add(program, direction, cgroup)),
+                        },
+                    }
+                }
                 (AttachPoint::Cgroup(_), Err(state)) => state.clone(),
             };
             statuses.push(hook.status(state)?);
         }
+        // Set the scope before the programs start, so that nothing outside of it is ever reported.
+        let places = Some(take_map(&mut object, "CGROUPS")?).filter(|_| layout.has_cgroup_fields());
+        let cgroups = SharedCgroups::new(places, take_map(&mut object, "SCOPE_VERSION")?, packets, cgroup.ok());
+        let scope = TraceScope::open(take_map(&mut object, "SCOPE")?, cgroups.clone(), config)
+            .map_err(|error| ProbeError::failed("set the addresses to trace")(error.to_string()))?;
         active.set(0, 1, 0).map_err(|error| ProbeError::failed("start the probes")(error.to_string()))?;
         Ok(LoadedProbes {
-            hooks: Self { object: Some(object), active, statuses },
+            hooks: Self { object: Some(object), active, cgroups, statuses },
             maps,
             drops,
             dns,
+            budgets,
             scope,
             open_sockets,
         })
@@ -221,12 +242,12 @@ impl HookSet {
         Some(run_program(program, arguments))
     }
 
-    pub(super) fn sees_received_resets(&self) -> bool {
-        self.is_attached(hooks::RECEIVED_RESETS)
+    pub(super) fn cgroups(&self) -> &SharedCgroups {
+        &self.cgroups
     }
 
     pub(super) fn is_attached(&self, name: &str) -> bool {
-        self.statuses.iter().any(|hook| hook.name == name && hook.state == HookState::Attached)
+        self.statuses.iter().any(|hook| hook.is_attached(name))
     }
 
     pub(super) fn statuses(&self) -> &[HookStatus] {
@@ -259,6 +280,7 @@ impl HookSet {
             tracing::warn!("cannot stop all probes at once: {error}; the last flows may lack events");
         }
         self.update_run_stats();
+        self.cgroups.lock().detach();
         self.object = None;
     }
 }
@@ -281,10 +303,9 @@ fn load_object(config: &ProbeConfig, layout: &KernelLayout) -> Result<Ebpf, Prob
     // slot, so the length of the array must be a power of two. If this slot is taken, the socket goes to the map
     // `OVERFLOW`.
     //
-    // One network namespace can use only half of `OVERFLOW` (`live_sockets.rs` in tracer-ebpf). All sockets may be in
-    // the same namespace, so the map gets twice the configured size.
-    let overflow = sockets.saturating_mul(2);
-    let slots = if config.array { sockets.next_power_of_two() } else { 1 };
+    // One network namespace can use four fifths of `OVERFLOW` (`live_sockets.rs` in tracer-ebpf), and may have all sockets.
+    let overflow = sockets.saturating_add(sockets / 4);
+    let slots = if config.array { sockets.min(MAX_SLOTS).next_power_of_two() } else { 1 };
     let mask = if config.array { slots - 1 } else { NO_SOCKET_ARRAY };
     loader.map_max_entries("EVENTS", config.ring_bytes);
     loader.map_max_entries("LIVE", slots);
@@ -294,6 +315,11 @@ fn load_object(config: &ProbeConfig, layout: &KernelLayout) -> Result<Ebpf, Prob
     }
     loader.override_global("LIVE_MASK", &mask, true);
     loader.override_global("MAX_OVERFLOW", &overflow, true);
+    let budget = config.pod_budget.map_or(0, |budget| budget.clamp(1, MAX_POD_BUDGET));
+    let step = if config.sheds_on_backlog { config.ring_bytes / 16 } else { u32::MAX };
+    let jumps = u32::from(jumps_to_dns(config));
+    loader.override_global("POD_BUDGET", &budget, true).override_global("BACKLOG_STEP", &step, true);
+    loader.override_global("JUMPS_TO_DNS", &jumps, true);
     let idle = u32::from(config.idle);
     loader.override_global("IDLE", &idle, true);
     let harmless = layout.reasons.harmless_bits();
@@ -342,18 +368,26 @@ fn attach_tracepoint(object: &mut Ebpf, hook: &Hook, name: &str, hook_types: &Bt
     Ok(hook_state(hook, program.load(name, hook_types).and_then(|()| program.attach())))
 }
 
-fn attach_to_cgroup(
-    object: &mut Ebpf,
-    hook: &Hook,
-    cgroup: &File,
-    direction: CgroupSkbAttachType,
-) -> Result<HookState, ProbeError> {
+fn jumps_to_dns(config: &ProbeConfig) -> bool {
+    config.dns && requirements::has_tail_calls()
+}
+
+fn load_for_packets(object: &mut Ebpf, hook: &Hook) -> Result<Result<ProgramFd, ProgramError>, ProbeError> {
     let program: &mut CgroupSkb = find_program(object, hook)?;
-    // Despite its name, `Single` does not exclude other programs from the cgroup. It only omits the flag
-    // `BPF_F_ALLOW_MULTI`. aya attaches the program with a BPF link, and links always allow other programs. For BPF
-    // links, the kernel even rejects this flag with EINVAL.
-    let attached = program.load().and_then(|()| program.attach(cgroup, direction, CgroupAttachMode::Single));
-    Ok(hook_state(hook, attached))
+    Ok(program.load().and_then(|()| Ok(program.fd()?.try_clone()?)))
+}
+
+/// Lets the program on TCP's packets jump to this one. The kernel empties `map` when its descriptor is closed, so it stays
+/// in the object.
+fn set_jump(object: &mut Ebpf, map: &str, program: &ProgramFd) -> Result<HookState, ProbeError> {
+    let failed = ProbeError::failed("open the probes' maps");
+    let map = object.map_mut(map).ok_or_else(|| failed(format!("the object has no map {map}")))?;
+    Ok(io_state(ProgramArray::try_from(map).and_then(|mut map| map.set(0, program, 0))))
+}
+
+fn io_state(attached: Result<(), impl Error + 'static>) -> HookState {
+    let Err(error) = attached else { return HookState::Attached };
+    HookState::Absent { why: describe_errno(&error).unwrap_or_else(|| error.to_string()) }
 }
 
 /// Attaches an iterator. Reading the returned file runs the iterator once.
@@ -371,7 +405,7 @@ fn attach_iterator(
     };
     Ok(match link.into_file() {
         Ok(file) => (HookState::Attached, Some(file)),
-        Err(error) => (HookState::Absent { why: describe_errno(&error).unwrap_or_else(|| error.to_string()) }, None),
+        Err(error) => (io_state(Err(error)), None),
     })
 }
 

@@ -17,12 +17,13 @@ use super::cgroups;
 pub struct NodeCgroups {
     /// The id of the mounted root. Cgroups outside of it belong to other nodes.
     root: u64,
-    /// The id of each `kubepods`, and whether it is this node's.
-    pods: Vec<(u64, bool)>,
+    /// The id of each `kubepods`, whether it is this node's, and its path.
+    pods: Vec<(u64, bool, PathBuf)>,
 }
 
-/// The largest number of `kubepods`. The probes' map has room for the old and the new ones during a change.
-const MAX_KUBELETS: usize = cgroup_scope::MAX_ENTRIES as usize / 2 - 2;
+/// The largest number of `kubepods`. The probes' map has room for the old and the new ones during a change, and
+/// for the callers.
+const MAX_KUBELETS: usize = cgroup_scope::MAX_ENTRIES as usize / 4 - 2;
 
 impl NodeCgroups {
     /// Searches cgroup2 at `mount`, or by default as in /proc/self/mountinfo. `is_own_pod` gets the UID of a pod.
@@ -34,17 +35,27 @@ impl NodeCgroups {
         let has_own_pod =
             |folder: &Path| cgroups::scan(folder).iter().any(|(_, pod)| pod.as_deref().is_some_and(&is_own_pod));
         let id = |folder: &Path| fs::metadata(folder).ok().map(|folder| folder.ino());
-        let mut pods: Vec<_> = folders.iter().filter_map(|folder| Some((id(folder)?, has_own_pod(folder)))).collect();
-        pods.sort_by_key(|(id, is_own)| (!is_own, *id));
+        let mut pods: Vec<_> =
+            folders.iter().filter_map(|folder| Some((id(folder)?, has_own_pod(folder), folder.clone()))).collect();
+        pods.sort_by_key(|(id, is_own, _)| (!is_own, *id));
         pods.truncate(MAX_KUBELETS);
         let root = id(&root)?;
-        pods.first().is_some_and(|(_, is_own)| *is_own).then_some(Self { root, pods })
+        pods.first().is_some_and(|(_, is_own, _)| *is_own).then_some(Self { root, pods })
+    }
+
+    /// Returns the path and the id of this node's `kubepods`.
+    pub(super) fn own_kubepods(&self) -> impl Iterator<Item = (PathBuf, u64)> {
+        self.pods.iter().filter(|(_, is_own, _)| *is_own).map(|(id, _, path)| (path.clone(), *id))
+    }
+
+    pub(super) fn is_kubepods(&self, cgroup: u64) -> bool {
+        self.pods.iter().any(|(id, ..)| *id == cgroup)
     }
 
     /// Returns the entries of the probes' map `CGROUPS`.
     pub(super) fn entries(&self) -> impl Iterator<Item = (u64, u8)> {
         let place = |is_own| if is_own { cgroup_scope::PODS } else { cgroup_scope::OTHER_NODE };
-        let pods = self.pods.iter().map(move |(id, is_own)| (*id, place(*is_own)));
+        let pods = self.pods.iter().map(move |(id, is_own, _)| (*id, place(*is_own)));
         [(self.root, cgroup_scope::NODE)].into_iter().chain(pods)
     }
 }

@@ -158,6 +158,11 @@ pub(super) fn has_compare_and_swap() -> bool {
     if cfg!(target_arch = "aarch64") { parse_version(&kernel_release()) >= (5, 18) } else { true }
 }
 
+/// Returns whether a program with functions may jump to another program. On arm64, that needs Linux 6.0.
+pub(super) fn has_tail_calls() -> bool {
+    !cfg!(target_arch = "aarch64") || parse_version(&kernel_release()) >= (6, 0)
+}
+
 /// Returns the first two numbers of a kernel release. A missing number is 0, so an unknown release counts as old.
 fn parse_version(release: &str) -> (u32, u32) {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map_while(|number| number.parse().ok());

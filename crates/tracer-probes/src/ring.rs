@@ -2,6 +2,7 @@
 //!
 //! In this module, a record is one entry of the ring: the bytes of an event before they are decoded.
 
+use std::collections::HashSet;
 use std::io;
 use std::pin::Pin;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::time::Sleep;
 use tracer_common::counter;
 use tracer_engine::socket::KernelEvent;
+use tracer_istio::net::CgroupId;
 
 use super::ProbeError;
 use super::decode::{Decoder, claimed_kind, size_of_record};
@@ -41,10 +43,9 @@ pub struct EventCounts {
     /// probes report each of them as `SocketChange::Found`, which means that some events of this socket may be missing.
     pub untracked: u64,
     /// Dropped segments that were counted but got no event, because their network namespace exceeded the rate limit of
-    /// events.
+    /// events, or because their connect was past its budget.
     pub rate_limited: u64,
-    /// State changes that were reported late. If the kernel skips a run of a probe, the next probe that sees the socket
-    /// reports the missed change.
+    /// State changes that were reported late, because the kernel skipped a run of a probe or the ring was nearly full.
     pub recovered: u64,
     /// How often the kernel skipped a probe: the sum of `HookStatus::missed`, without the probe for dropped segments.
     pub missed: u64,
@@ -181,6 +182,15 @@ impl EventRing {
     /// Returns the number of dropped segments, including those beyond the rate limit.
     pub(super) fn dropped_segments(&self) -> Result<u64, ProbeError> {
         Ok(self.read_counter(counter::EMITTED + EventKind::Drop as u32)? + self.read_counter(counter::RATE_LIMITED)?)
+    }
+
+    /// Returns a number that changes whenever the probes count something instead of describing it.
+    pub(super) fn shed_changes(&self) -> Result<u64, ProbeError> {
+        self.read_counter(counter::SHED)
+    }
+
+    pub(super) fn unread_cgroups(&mut self) -> &mut HashSet<CgroupId> {
+        &mut self.decoder.unread
     }
 
     /// Decodes up to `BATCH` records and returns how many it took from the ring.

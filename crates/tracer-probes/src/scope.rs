@@ -2,24 +2,22 @@
 //! are in `scope.rs` of tracer-ebpf.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::net::{IpAddr, Ipv6Addr};
 
 use aya::maps::lpm_trie::Key;
-use aya::maps::{HashMap, LpmTrie, MapData, MapError};
+use aya::maps::{LpmTrie, MapData};
 use ipnet::IpNet;
-use tracer_common::cgroup_scope;
 use tracer_istio::verdict::sidecar_address::SIDECAR_ADDRESSES;
 
+use super::traced_cgroups::SharedCgroups;
 use super::{NodeCgroups, ProbeConfig};
 
 /// A handle to the probes' address ranges and cgroups. While there are neither, everything is traced.
 pub struct TraceScope {
     trie: LpmTrie<MapData, [u8; 16], u8>,
     ranges: BTreeSet<IpNet>,
-    /// `None` if the probes cannot read cgroups on this kernel.
-    cgroup_map: Option<HashMap<MapData, u64, u8>>,
-    /// The keys of `cgroup_map`.
-    cgroups: Vec<u64>,
+    cgroups: SharedCgroups,
     /// Whether `trie` has the key `EVERYTHING`.
     has_everything: bool,
 }
@@ -30,10 +28,10 @@ const EVERYTHING: Key<[u8; 16]> = Key::new(0, [0; 16]);
 impl TraceScope {
     pub(super) fn open(
         trie: LpmTrie<MapData, [u8; 16], u8>,
-        cgroup_map: Option<HashMap<MapData, u64, u8>>,
+        cgroups: SharedCgroups,
         config: &ProbeConfig,
-    ) -> Result<Self, MapError> {
-        let mut scope = Self { trie, ranges: BTreeSet::new(), cgroup_map, cgroups: Vec::new(), has_everything: false };
+    ) -> io::Result<Self> {
+        let mut scope = Self { trie, ranges: BTreeSet::new(), cgroups, has_everything: false };
         for range in &config.scope {
             scope.add(*range)?;
         }
@@ -41,61 +39,53 @@ impl TraceScope {
         Ok(scope)
     }
 
-    pub fn ranges(&self) -> &BTreeSet<IpNet> {
-        &self.ranges
-    }
-
     /// Adds a range. After an error, the probes trace at least the same traffic as before.
-    pub fn add(&mut self, range: IpNet) -> Result<(), MapError> {
+    pub fn add(&mut self, range: IpNet) -> io::Result<()> {
         if !self.ranges.contains(&range) && !is_everything(range) {
-            self.trie.insert(&trie_key(range), 1, 0)?;
+            self.set_key(&trie_key(range), true)?;
         }
         self.ranges.insert(range);
         self.update_everything()
     }
 
-    pub fn remove(&mut self, range: IpNet) -> Result<(), MapError> {
-        let is_kept = !self.cgroups.is_empty() && SIDECAR_ADDRESSES.map(IpNet::from).contains(&range);
+    pub fn remove(&mut self, range: IpNet) -> io::Result<()> {
+        let is_kept = self.cgroups.lock().is_enabled() && SIDECAR_ADDRESSES.map(IpNet::from).contains(&range);
         let is_in_trie = self.ranges.remove(&range) && !is_everything(range) && !is_kept;
         self.update_everything()?;
-        if is_in_trie { self.trie.remove(&trie_key(range)) } else { Ok(()) }
+        if is_in_trie { self.set_key(&trie_key(range), false) } else { Ok(()) }
     }
 
     /// Replaces the cgroups. With `None`, the addresses alone decide.
-    pub fn set_cgroups(&mut self, cgroups: Option<&NodeCgroups>) -> Result<(), MapError> {
-        let Some(map) = &mut self.cgroup_map else { return self.update_everything() };
-        // The key `ENABLED` is added last and removed first, so that the probes never use an incomplete map.
-        let enabled = (cgroup_scope::ENABLED, cgroup_scope::NODE);
-        let entries: Vec<_> = cgroups.into_iter().flat_map(|cgroups| cgroups.entries().chain([enabled])).collect();
-        for (id, place) in &entries {
-            map.insert(id, place, 0)?;
-        }
-        let before = std::mem::replace(&mut self.cgroups, entries.iter().map(|(id, _)| *id).collect());
-        for id in before.iter().rev().filter(|id| !self.cgroups.contains(id)) {
-            map.remove(id)?;
-        }
+    pub fn set_cgroups(&mut self, cgroups: Option<&NodeCgroups>) -> io::Result<()> {
+        let (was_enabled, is_enabled) = {
+            let mut traced = self.cgroups.lock();
+            let was_enabled = traced.is_enabled();
+            traced.set_node(cgroups)?;
+            (was_enabled, traced.is_enabled())
+        };
         // An application's call to a sidecar's address has two loopback addresses, so only this entry traces it. Without
         // cgroups, the entry would also trace the sidecars of other nodes on the same kernel.
-        for range in SIDECAR_ADDRESSES.map(IpNet::from).into_iter().filter(|range| !self.ranges.contains(range)) {
-            match (before.is_empty(), self.cgroups.is_empty()) {
-                (_, false) => self.trie.insert(&trie_key(range), 1, 0)?,
-                (false, true) => self.trie.remove(&trie_key(range))?,
-                (true, true) => {}
+        for range in SIDECAR_ADDRESSES.map(IpNet::from) {
+            if (is_enabled || was_enabled) && !self.ranges.contains(&range) {
+                self.set_key(&trie_key(range), is_enabled)?;
             }
         }
         self.update_everything()
     }
 
-    fn update_everything(&mut self) -> Result<(), MapError> {
-        let is_unlimited = self.ranges.is_empty() && self.cgroups.is_empty();
+    fn update_everything(&mut self) -> io::Result<()> {
+        let is_unlimited = self.ranges.is_empty() && !self.cgroups.lock().is_enabled();
         let is_wanted = is_unlimited || self.ranges.iter().copied().any(is_everything);
-        match (self.has_everything, is_wanted) {
-            (false, true) => self.trie.insert(&EVERYTHING, 1, 0)?,
-            (true, false) => self.trie.remove(&EVERYTHING)?,
-            _ => {}
+        if self.has_everything != is_wanted {
+            self.set_key(&EVERYTHING, is_wanted)?;
         }
         self.has_everything = is_wanted;
         Ok(())
+    }
+
+    fn set_key(&mut self, key: &Key<[u8; 16]>, is_wanted: bool) -> io::Result<()> {
+        if is_wanted { self.trie.insert(key, 1, 0) } else { self.trie.remove(key) }.map_err(io::Error::other)?;
+        self.cgroups.lock().forget_verdicts()
     }
 }
 

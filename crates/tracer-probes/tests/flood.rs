@@ -28,11 +28,10 @@ async fn reports_all_connections_with_more_sockets_than_fit_into_the_maps() {
     const MAX_SOCKETS: u32 = 32_768;
     const EXTRA_TIME: Duration = Duration::from_secs(1);
     let namespace = Namespace::new();
-    // The number of this test's sockets that the probes can track. The probes' array holds `MAX_SOCKETS` sockets, and
-    // their overflow map holds another `2 * MAX_SOCKETS`. But one network namespace may fill only half of the overflow
-    // map, and all sockets of this test are in one namespace.
+    // The probes' array holds `MAX_SOCKETS` sockets, and their overflow map as many of one network namespace.
     const CAPACITY: usize = 2 * MAX_SOCKETS as usize;
-    let config = ProbeConfig { ring_bytes: 64 << 20, max_sockets: MAX_SOCKETS, ..ProbeConfig::default() };
+    let config =
+        ProbeConfig { ring_bytes: 64 << 20, pod_budget: None, max_sockets: MAX_SOCKETS, ..ProbeConfig::default() };
     let mut trace = Trace::with(&namespace, &config);
     namespace.run(|| {
         allow_files(20_000);

@@ -40,7 +40,7 @@ const IDLE_COUNTS_INTERVAL: Duration = Duration::from_secs(1);
 /// the kernel between two reads.
 const DROPS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval between two scans for requests that hang.
+/// The interval between two scans for requests that hang, and for closes that are late.
 const WAITS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The interval between two sweeps. A sweep checks whether the sockets that the probes track still exist. It takes less
@@ -82,7 +82,7 @@ impl ProbeForwarder {
                     }
                 }
                 _ = drops.tick() => self.forward_polled().await?,
-                _ = waits.tick(), if self.probes.reads_first_bytes() => {
+                _ = waits.tick() => {
                     if let Err(error) = self.probes.find_waiting_requests() {
                         warn!("{error}");
                     }
@@ -102,6 +102,11 @@ impl ProbeForwarder {
                 }
             }
         }
+        // A close that still waits in the kernel may be a failure.
+        self.forward_after_pending([]).await;
+        if let Err(error) = self.probes.find_waiting_requests() {
+            warn!("{error}");
+        }
         self.probes.detach();
         loop {
             let mut events = Vec::new();
@@ -115,11 +120,13 @@ impl ProbeForwarder {
         self.read_counts().await.map(drop)
     }
 
-    /// Sends what does not come through the ring buffer: DNS look-ups, counts of drops, and a full conntrack table.
+    /// Sends what does not come through the ring buffer: DNS look-ups, counts, and a full conntrack table.
     async fn forward_polled(&mut self) -> Result<(), ProbeError> {
         let lookups = self.probes.take_lookups(clock::ktime());
         let counts = self.probes.take_drop_counts(clock::ktime())?;
-        self.forward_after_pending(lookups.into_iter().chain(counts.into_iter().map(KernelEvent::DropCount))).await;
+        let shed = self.probes.take_shed_counts(clock::ktime())?;
+        let counts = counts.into_iter().map(KernelEvent::DropCount);
+        self.forward_after_pending(lookups.into_iter().chain(counts).chain(shed)).await;
         if let Some(size) = self.conntrack.check() {
             self.forward_after_pending([KernelEvent::ConntrackFull(ConntrackFull { at: clock::ktime(), size })]).await;
         }

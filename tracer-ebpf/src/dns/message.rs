@@ -54,7 +54,7 @@ pub struct Message {
 
 impl Transport {
     /// Reads the headers without a helper call if they are in the packet's linear part, because this runs for every
-    /// packet of the node.
+    /// packet of a pod.
     #[inline(always)]
     pub fn parse(ctx: &SkBuffContext) -> Option<Self> {
         // SAFETY: the verifier rewrites both reads into loads of the bounds of the packet's linear part.

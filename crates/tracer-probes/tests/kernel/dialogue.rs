@@ -79,7 +79,7 @@ impl Pair {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the silence itself is what the probes measure")]
-fn stay_silent(milliseconds: u64) {
+pub(crate) fn stay_silent(milliseconds: u64) {
     std::thread::sleep(Duration::from_millis(milliseconds));
 }
 

@@ -11,14 +11,15 @@ use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 use tracer_engine::socket::{
-    CgroupOwner, Close, ConnectError, Direction, DroppedSegment, Handshake, KernelEvent, Payload, SocketChange,
-    SocketEvent,
+    CgroupOwner, Close, ConnectError, Direction, DroppedSegment, Handshake, KernelEvent, Payload, ShedEvent,
+    SocketChange, SocketEvent,
 };
 use tracer_istio::net::{Cookie, NetNs};
 use tracer_probes::{EventCounts, EventKind, HookState, KindCount, ProbeConfig, Probes};
 
 /// The maximum time to wait for expected events. Only a failing test waits that long.
 const TIMEOUT: Duration = Duration::from_secs(20);
+const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A network namespace whose loopback interface is up. One thread is in the namespace, and runs the jobs of the test.
 pub(crate) struct Namespace {
@@ -76,6 +77,8 @@ pub(crate) struct Trace {
     /// Socket events of all other namespaces.
     pub(crate) events_elsewhere: Vec<SocketEvent>,
     pub(crate) dropped: Vec<DroppedSegment>,
+    /// The markers of all namespaces that are past their budget.
+    pub(crate) markers: Vec<ShedEvent>,
     /// Owners of cgroups on the whole machine.
     pub(crate) owners: Vec<CgroupOwner>,
 }
@@ -97,6 +100,7 @@ impl Trace {
             events: Vec::new(),
             events_elsewhere: Vec::new(),
             dropped: Vec::new(),
+            markers: Vec::new(),
             owners: Vec::new(),
         }
     }
@@ -106,7 +110,11 @@ impl Trace {
         let reading = async {
             while !is_enough(&self.events) {
                 let mut batch = Vec::new();
-                self.probes.read(&mut batch).await.expect("the ring");
+                // Like the daemon, look for the closes that the kernel did not report.
+                match tokio::time::timeout(SCAN_INTERVAL, self.probes.read(&mut batch)).await {
+                    Ok(read) => read.expect("the ring"),
+                    Err(_) => self.probes.find_waiting_requests().expect("a scan"),
+                }
                 self.add(batch);
             }
         };
@@ -148,6 +156,12 @@ impl Trace {
         self.drain();
     }
 
+    /// Runs the daemon's scan for late closes and waiting requests, and reads the resulting events.
+    pub(crate) fn scan_for_late_events(&mut self) {
+        self.probes.find_waiting_requests().expect("a scan of the tracked sockets");
+        self.drain();
+    }
+
     /// Reads all available events.
     pub(crate) fn drain(&mut self) {
         let mut batch = Vec::new();
@@ -162,6 +176,7 @@ impl Trace {
                 KernelEvent::Socket(event) if event.socket.owner.netns == self.netns => self.events.push(event),
                 KernelEvent::Socket(event) => self.events_elsewhere.push(event),
                 KernelEvent::Dropped(dropped) if dropped.netns == self.netns => self.dropped.push(dropped),
+                KernelEvent::Shed(marker) => self.markers.push(marker),
                 KernelEvent::CgroupOwner(owner) => self.owners.push(owner),
                 _ => {}
             }

@@ -71,16 +71,11 @@ const REQUIRED_HOOK: &str = "inet_sock_set_state";
 
 /// The first kernel version on which each hook can be attached and is useful. Most of the programs call
 /// `bpf_get_socket_cookie`. Tracing programs can use this helper only on Linux 5.12 and later.
-const FIRST_KERNELS: [(&str, (u32, u32)); 15] = [
-    ("tcp_destroy_sock", (5, 12)),
-    ("tcp_receive_reset", (5, 12)),
-    ("tcp_send_reset", (5, 12)),
+const FIRST_KERNELS: [(&str, (u32, u32)); 10] = [
     ("tcp_retransmit_skb", (5, 12)),
-    ("inet_sk_error_report", (5, 15)),
     ("cgroup_skb/egress", (5, 13)),
     ("cgroup_skb/ingress", (5, 13)),
     (REQUIRED_HOOK, (5, 12)),
-    ("tcp_cong_state_set", (5, 19)),
     ("kfree_skb", (5, 17)),
     ("iter/task_file", (5, 12)),
     ("gone_sockets", (5, 13)),

@@ -34,7 +34,7 @@ fn open_together(net: u8, connections: usize) -> Vec<(TcpStream, TcpStream)> {
 #[tokio::test]
 async fn counts_every_lost_event_of_a_small_ring() {
     let namespace = Namespace::new();
-    let config = ProbeConfig { ring_bytes: 4096, ..ProbeConfig::default() };
+    let config = ProbeConfig { ring_bytes: 4096, sheds_on_backlog: false, ..ProbeConfig::default() };
     let mut trace = Trace::with(&namespace, &config);
     namespace.run(|| open_one_by_one(500));
     trace.detach();
@@ -53,7 +53,7 @@ async fn reports_later_which_sockets_closed_while_the_ring_was_full() {
     const CONNECTIONS: usize = 50;
     let namespace = Namespace::new();
     let scope = vec![format!("127.8.{NET}.0/24").parse().expect("a network")];
-    let config = ProbeConfig { ring_bytes: 4096, scope, ..ProbeConfig::default() };
+    let config = ProbeConfig { ring_bytes: 4096, sheds_on_backlog: false, scope, ..ProbeConfig::default() };
     let mut trace = Trace::with(&namespace, &config);
     let mut open = Vec::new();
     while open.len() < CONNECTIONS {
@@ -68,7 +68,7 @@ async fn reports_later_which_sockets_closed_while_the_ring_was_full() {
     for _ in 0..CONNECTIONS {
         trace.scan_for_gone_sockets();
     }
-    let ends = trace.filter(|change| matches!(change, SocketChange::Closed(_) | SocketChange::Gone));
+    let ends = trace.filter(|change| matches!(change, SocketChange::Closed(_)));
     let sockets: HashSet<_> = ends.iter().map(|event| event.socket.cookie).collect();
     assert_eq!((ends.len(), sockets.len()), (2 * CONNECTIONS, 2 * CONNECTIONS), "{}", trace.list());
 }
@@ -106,8 +106,6 @@ async fn a_full_socket_map_costs_only_first_bytes() {
     assert_eq!((counts.lost(), reported_untracked), (0, 38), "each untracked socket is reported as found: {counts:?}");
 }
 
-/// A connect can be refused by a RST or by an ICMP error. For an untracked socket, the probes cannot distinguish the
-/// two cases. They report a RST, which is much more common.
 #[tokio::test]
 async fn reports_a_refused_connect_of_an_untracked_socket_as_a_reset() {
     const NET: u8 = 19;
@@ -126,8 +124,8 @@ async fn reports_a_refused_connect_of_an_untracked_socket_as_a_reset() {
 async fn a_namespace_with_many_sockets_leaves_room_for_others() {
     const NET: u8 = 5;
     // The test opens 400 sockets in the network namespace `busy`. The probes have an array for 32 sockets, and an
-    // overflow map for another 64. One namespace may fill only half of this map. So the probes track at most 32 + 32
-    // sockets of `busy`, and 32 entries of the map stay free for other namespaces.
+    // overflow map for another 40. One namespace may fill only four fifths of this map. So the probes track at most
+    // 32 + 32 sockets of `busy`, and another namespace can have six entries.
     //
     // `SLOTS` must differ from the array sizes in `recovery.rs`. Each test in that file finds its eBPF array by size.
     // With equal sizes, it could open this test's array by mistake.
@@ -135,7 +133,7 @@ async fn a_namespace_with_many_sockets_leaves_room_for_others() {
     let (busy, mut trace) = isolated_trace(NET, SLOTS);
     let quiet = Namespace::new();
     let many = busy.run(|| open_together(NET, 200));
-    let few = quiet.run(|| open_together(NET, 5));
+    let few = quiet.run(|| open_together(NET, 3));
     let ports = quiet.run(move || {
         let ports: Vec<u16> = few.iter().map(|(client, _)| client.local_addr().expect("an address").port()).collect();
         for (mut client, mut server) in few {
@@ -156,7 +154,7 @@ async fn a_namespace_with_many_sockets_leaves_room_for_others() {
             && ports.contains(&port)
             && matches!(event.change, SocketChange::FirstBytes { .. })
     });
-    assert_eq!(payloads.count(), 4 * 5, "both directions at both ends");
+    assert_eq!(payloads.count(), 4 * 3, "both directions at both ends");
 }
 
 #[tokio::test]

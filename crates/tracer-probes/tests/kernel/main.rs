@@ -4,6 +4,7 @@
 //! Each test opens its connections in network namespaces of its own, and looks only at the events of these namespaces.
 //! So other traffic does not disturb the tests.
 
+mod budgets;
 mod connections;
 mod conntrack;
 mod coverage;

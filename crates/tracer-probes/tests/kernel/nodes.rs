@@ -5,10 +5,11 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use tracer_engine::socket::{SocketEvent, Transparency};
+use tracer_engine::socket::{SocketChange, SocketEvent, Transparency};
 use tracer_probes::{NodeCgroups, ProbeConfig};
 
 use crate::coverage::TestCgroup;
+use crate::dialogue::stay_silent;
 use crate::harness::{Namespace, Trace, address, set_option, sh, tcp4};
 
 const UID: &str = "7d6f2a3c-0f1e-4c67-9b1d-2c8e5a7f9b10";
@@ -77,6 +78,39 @@ async fn traces_a_pods_call_to_the_sidecars_address_and_no_other_loopback() {
     trace.wait_for("the last connect", |events| remote_ports(events).contains(&3)).await;
     trace.detach();
     assert_eq!(remote_ports(&trace.events), [3]);
+}
+
+#[tokio::test]
+async fn reads_the_packets_of_the_node_only_where_it_has_called_a_pod() {
+    let node = TestCgroup::new("caller-node");
+    let [kubelet, other, kubepods] = ["kubelet", "other", "kubepods"].map(|name| node.create_child(name));
+    let pod = kubepods.create_child(&format!("pod{UID}"));
+    let config = ProbeConfig {
+        cgroup2: Some(node.0.clone()),
+        node_cgroups: NodeCgroups::find(Some(&node.0), |uid| uid == UID),
+        scope: vec!["10.9.1.0/24".parse().expect("a range")],
+        ..ProbeConfig::default()
+    };
+    let namespace = routed_namespace();
+    let mut trace = Trace::with(&namespace, &config);
+    // This process is outside of the node, so the server is like one on another node.
+    let _listener = namespace.run(|| TcpListener::bind("10.9.1.1:80").expect("a listener"));
+    let mut call = |cgroup: &TestCgroup| {
+        let script = format!("echo $$ > {}/cgroup.procs && echo hello >/dev/tcp/10.9.1.1/80", cgroup.0.display());
+        namespace.run(move || assert!(Command::new("bash").args(["-ec", &script]).status().expect("bash").success()));
+        // The search for callers has a rate limit.
+        stay_silent(110);
+        trace.events.clear();
+        trace.drain();
+        let count = |wanted: fn(&SocketChange) -> bool| trace.filter(wanted).len();
+        (
+            count(|change| *change == SocketChange::Found),
+            count(|change| matches!(change, SocketChange::FirstBytes { .. })),
+        )
+    };
+    let (unread, read) = ((1, 0), (0, 1));
+    let calls = [&pod, &kubelet, &kubelet, &other, &node, &node, &other, &pod].map(&mut call);
+    assert_eq!(calls, [read, unread, read, unread, unread, read, read, read]);
 }
 
 #[tokio::test]

@@ -51,6 +51,11 @@ impl TracedConnection {
     async fn open(net: u8) -> Self {
         let (namespace, mut trace) = isolated_trace(net, 1 << net);
         let entry = SocketMapEntry::open(1 << net);
+        // Only a socket from a later jiffy than the probes' first event is known to be newer than the probes.
+        namespace.run(move || drop(TcpStream::connect(format!("127.8.{net}.1:1"))));
+        trace.wait_for_ends(0, 1).await;
+        trace.events.clear();
+        tokio::time::sleep(Duration::from_millis(30)).await;
         let (client, server) = namespace.run(move || {
             let listener = TcpListener::bind(format!("127.8.{net}.1:0")).expect("a listener");
             let client = TcpStream::connect(listener.local_addr().expect("an address")).expect("a connection");
@@ -77,8 +82,12 @@ impl TracedConnection {
     /// Makes the probes forget that a socket is open, as if the kernel had skipped the program for its opening.
     fn clear_opened(&mut self, cookie: Cookie) {
         assert!(self.entry.load(cookie.0), "the socket is not tracked");
-        self.entry.clear_opened();
-        self.entry.store(cookie.0);
+        if cookie == self.cookies().1 {
+            self.entry.remove(cookie.0);
+        } else {
+            self.entry.clear_opened();
+            self.entry.store(cookie.0);
+        }
         self.events_before = self.trace.events.len();
     }
 
@@ -145,48 +154,69 @@ async fn recovers_a_servers_opening_when_it_sends_first() {
     connection.close().await;
 }
 
-/// This test sends its payload before `clear_opened`, so no later packet triggers the recovery. The probes report the
-/// server's opening only at the close. Both sequence numbers have advanced by then, so the probes must calculate the
-/// initial sequence numbers from the current ones.
+#[tokio::test]
+async fn recovers_a_servers_opening_at_a_fin_but_not_after_payload() {
+    let mut connection = TracedConnection::new(15).await;
+    let (_, server) = connection.cookies();
+    connection.clear_opened(server);
+    connection.client.shutdown(Shutdown::Write).expect("a FIN");
+    let recovered = connection.wait_for_recovered(server, 1).await;
+    assert_eq!(handshake(&recovered[0]), handshake(&connection.opened.1));
+    connection.close().await;
+
+    // After payload, the probes cannot know whether they have missed only the accept.
+    let mut connection = TracedConnection::new(15).await;
+    let (_, server) = connection.cookies();
+    connection.send_payload().await;
+    connection.clear_opened(server);
+    connection.server.write_all(b"hello").expect("a write");
+    assert_eq!(connection.wait_for_recovered(server, 1).await[0].change, SocketChange::Found);
+}
+
+/// No packet after `clear_opened` triggers the recovery, so the probes report the client's opening only at the close.
+/// Both sequence numbers have advanced by then, and the probes must calculate the initial ones.
 #[tokio::test]
 async fn recovers_an_opening_at_the_close() {
     let mut connection = TracedConnection::new(7).await;
-    let (client, server) = connection.cookies();
+    let (client, _) = connection.cookies();
     connection.send_payload().await;
-    connection.clear_opened(server);
-    connection.client.shutdown(Shutdown::Both).expect("a FIN");
-    // The client's FIN must arrive before the server sends its own.
-    assert_eq!(connection.server.read(&mut [0; 1]).expect("the end of what the client sends"), 0);
-    connection.server.shutdown(Shutdown::Both).expect("a FIN");
-    let recovered = connection.wait_for_recovered(server, 2).await;
-    assert_eq!((recovered.len(), handshake(&recovered[0])), (2, handshake(&connection.opened.1)), "{recovered:?}");
-    let close = connection.trace.close_of(server);
-    assert_eq!((close.opened, close.received, close.first_fin), (None, 5, Some(FinSender::Peer)));
-    assert_eq!(connection.wait_for_recovered(client, 1).await.len(), 1, "{}", connection.trace.list());
+    connection.clear_opened(client);
+    SockRef::from(&connection.server).set_linger(Some(Duration::ZERO)).expect("an option");
+    let TracedConnection { mut trace, opened, server, client: _open, .. } = connection;
+    drop(server);
+    trace.wait_for_ends(2, 0).await;
+    let connects: Vec<_> = trace.connected().into_iter().map(handshake).collect();
+    assert_eq!(connects, [handshake(&opened.0); 2]);
+    let close = trace.close_of(client);
+    assert_eq!((close.opened, close.sent, close.reset), (None, 5, Some(Reset::Received)));
 }
 
 #[tokio::test]
-async fn recovers_a_close_when_the_socket_is_destroyed() {
+async fn a_scan_recovers_a_close_from_the_packets() {
     let mut connection = TracedConnection::new(6).await;
     let (cookie, _) = connection.cookies();
     connection.send_payload().await;
-    let TracedConnection { mut trace, mut entry, client, server, .. } = connection;
+    let TracedConnection { mut trace, mut entry, client, mut server, .. } = connection;
+    server.write_all(b"bye").and_then(|()| server.shutdown(Shutdown::Write)).expect("a FIN");
+    assert_eq!((&client).read_to_end(&mut Vec::new()).expect("the end"), 3);
     assert!(entry.load(cookie.0), "the socket is not tracked");
-    // A reset moves the client to the state CLOSE at once, but its socket exists until the descriptor is closed.
-    SockRef::from(&server).set_linger(Some(Duration::ZERO)).expect("an option");
-    drop(server);
+    drop((client, server));
     trace.wait_for_ends(2, 0).await;
-    assert_eq!(trace.close_of(cookie).reset, Some(Reset::Received));
+    let exact = trace.close_of(cookie);
     // Restore the entry, as if the kernel had skipped the program for the close.
     entry.store(cookie.0);
     let first_new = trace.events.len();
-    drop(client);
-    trace.wait_for_ends(3, 0).await;
+    trace.scan_for_late_events();
     let recovered = &trace.events[first_new..];
     let [SocketEvent { socket, change: SocketChange::Closed(close), .. }] = recovered else { panic!("{recovered:?}") };
-    assert_eq!((socket.cookie, close.sent, close.received), (cookie, 5, 0));
-    assert!(close.opened.is_some());
-    assert_eq!((close.reset, close.first_fin), (None, None), "both are unknown");
+    assert_eq!((socket.cookie, close.sent, close.received, close.opened), (cookie, 5, 3, exact.opened));
+    assert_eq!((close.reset, close.first_fin), (None, Some(FinSender::Peer)));
+    entry.mark_reset();
+    entry.store(cookie.0);
+    trace.scan_for_late_events();
+    let reset = &trace.events[first_new + 1..];
+    let is_reset = |event: &SocketEvent| matches!(event.change, SocketChange::Closed(close) if close.reset == Some(Reset::Received));
+    assert!(reset.len() == 1 && is_reset(&reset[0]), "{reset:?}");
     assert!(!entry.load(cookie.0), "the socket's slot is still occupied");
     trace.detach();
     let counts = trace.probes.read_counts().expect("counts");
@@ -196,8 +226,8 @@ async fn recovers_a_close_when_the_socket_is_destroyed() {
 }
 
 /// Lets a connect fail, which removes the socket's entry from the map. Puts the entry back, as if the kernel had
-/// skipped the program for the failure. Then destroys the socket. Returns the recovered event and the event counts.
-/// `before` and `after` are shell commands, which run before and after the SYN is sent.
+/// skipped the program for the failure. Returns the event that two scans recover, and the event counts. `before` and
+/// `after` are shell commands, which run before and after the SYN is sent.
 async fn recover_failed_connect(net: u8, before: &'static str, after: &'static str) -> (SocketEvent, EventCounts) {
     let (namespace, mut trace) = isolated_trace(net, 1 << net);
     let mut entry = SocketMapEntry::open(1 << net);
@@ -218,8 +248,8 @@ async fn recover_failed_connect(net: u8, before: &'static str, after: &'static s
     client.connect(&to).expect_err("the error of the failed connect");
     entry.store(cookie);
     let first_new = trace.events.len();
-    drop(client);
-    trace.wait_for("the end of the connect", |events| events.len() > first_new).await;
+    trace.scan_for_late_events();
+    trace.scan_for_late_events();
     trace.detach();
     let counts = trace.probes.read_counts().expect("counts");
     assert_conserved(&counts);
@@ -276,7 +306,7 @@ async fn recovers_a_clients_opening_when_it_acknowledges() {
 /// kernel skipped the program for the failure, the entry of the first connect still exists.
 #[tokio::test]
 async fn distinguishes_a_second_connect_from_an_unfinished_first() {
-    const NET: u8 = 18;
+    const NET: u8 = 1;
     let (namespace, mut trace) = isolated_trace(NET, 1 << NET);
     let mut entry = SocketMapEntry::open(1 << NET);
     let (client, listener) = namespace.run(|| {
@@ -312,10 +342,9 @@ async fn distinguishes_a_second_connect_from_an_unfinished_first() {
 /// With Fast Open, the kernel creates the accepted socket as soon as the SYN arrives. In this test, the socket stays in
 /// SYN_RECV, because a firewall rule drops the last ACK of the handshake.
 #[tokio::test]
-async fn tracks_an_accepted_socket_before_it_is_open() {
-    const NET: u8 = 15;
-    let (namespace, mut trace) = isolated_trace(NET, 1 << NET);
-    let mut entry = SocketMapEntry::open(1 << NET);
+async fn reports_a_socket_of_fast_open_once_when_it_is_open() {
+    const NET: u8 = 23;
+    let (namespace, mut trace) = isolated_trace(NET, 1024);
     let (client, child) = namespace.run(|| {
         // Enables Fast Open for clients and servers, and lets both use it without a Fast Open cookie.
         std::fs::write("/proc/sys/net/ipv4/tcp_fastopen", "1539").expect("a sysctl");
@@ -330,7 +359,7 @@ async fn tracks_an_accepted_socket_before_it_is_open() {
         (client, listener.accept().expect("a child").0)
     });
     let cookie = child.cookie().expect("a cookie");
-    assert!(entry.load(cookie), "the socket is not tracked");
+    trace.drain();
     assert!(trace.accepted().is_empty(), "{}", trace.list());
     namespace.run(|| sh("iptables -F"));
     trace.wait_for("an accepted socket", |events| events.iter().any(|event| event.socket.cookie.0 == cookie)).await;
@@ -411,23 +440,6 @@ async fn trap_20_notices_another_socket_at_the_same_memory_address() {
     trace.wait_for_ends(2, 0).await;
 }
 
-/// The kernel sometimes creates two sockets for one handshake. It keeps one, and removes the other without any event.
-#[tokio::test]
-async fn does_not_report_an_accepted_socket_that_never_opened() {
-    const NET: u8 = 17;
-    let (namespace, mut trace, mut entry) = trace_with_map(NET);
-    let held = open_connection(&namespace, NET);
-    trace.wait_for("a connection", |events| events.len() == 2).await;
-    assert!(entry.load(trace.accepted()[0].socket.cookie.0), "the socket is not tracked");
-    let other = 1 << 60;
-    entry.clear_opened();
-    entry.store(other);
-    assert_eq!((scan(&mut trace), scan(&mut trace)), (vec![], vec![]));
-    assert!(!entry.load(other), "the socket's slot is still occupied");
-    drop(held);
-    trace.wait_for_ends(2, 0).await;
-}
-
 /// If the kernel creates two sockets for one handshake, both have the same cookie. The probes distinguish the two
 /// sockets by their memory addresses.
 #[tokio::test]
@@ -445,5 +457,6 @@ async fn ignores_the_close_of_another_socket_with_the_same_cookie() {
     // the probes ignore the client's close, and report only the server's.
     trace.wait_for_ends(1, 0).await;
     assert!(entry.load(cookie), "the close must not remove the entry of another socket");
-    assert_eq!((scan(&mut trace), scan(&mut trace)), (vec![], vec![cookie]));
+    trace.scan_for_gone_sockets();
+    assert!(!entry.load(cookie) && trace.close_of(Cookie(cookie)).first_fin == Some(FinSender::This));
 }

@@ -25,7 +25,8 @@ impl SocketMapEntry {
     const UPDATE: i32 = 2;
     /// Offset of `opened` in the `TrackedSocket` of `tracer-ebpf`.
     const OPENED: usize = 80;
-    /// Offset of `address` in the same structure.
+    /// Offsets of `reset_received` and `address` in the same structure.
+    const RESET_RECEIVED: usize = 98;
     const ADDRESS: usize = 104;
 
     /// Opens the array `LIVE` of a test's probes. Tests run in parallel, and the array is recognized only by its number
@@ -37,7 +38,8 @@ impl SocketMapEntry {
             let info = fs::read_to_string(file.path()).ok()?;
             let number = |key: &str| info.lines().find_map(|line| line.strip_prefix(key)?.trim().parse::<usize>().ok());
             (number("max_entries:")? == slots as usize && number("map_type:")? == ARRAY).then_some(())?;
-            let value = vec![0; number("value_size:")?];
+            // The other arrays have words.
+            let value = vec![0; number("value_size:").filter(|size| *size > Self::ADDRESS)?];
             Some(Self { fd: file.file_name().to_str()?.parse().ok()?, slots, value })
         });
         found.expect("the map of live sockets")
@@ -53,6 +55,17 @@ impl SocketMapEntry {
     /// Clears the opening time in the loaded entry, as if the kernel had skipped the program that records this time.
     pub(crate) fn clear_opened(&mut self) {
         self.value[Self::OPENED..][..8].fill(0);
+    }
+
+    /// Frees the slot of this cookie, as if the kernel had skipped the program that starts to track the socket.
+    pub(crate) fn remove(&mut self, cookie: u64) {
+        self.value.fill(0);
+        self.run_command(Self::UPDATE, cookie);
+    }
+
+    /// Sets the mark of a received RST in the loaded entry, as the program on packets does.
+    pub(crate) fn mark_reset(&mut self) {
+        self.value[Self::RESET_RECEIVED] = 1;
     }
 
     /// Changes the socket's memory address in the loaded entry, so that the entry seems to belong to another socket.

@@ -146,18 +146,17 @@ fn no_cgroup2_in_other_meshes() {
     }
 }
 
-/// Linux 5.15 has neither drop reasons nor `tcp_cong_state_set`. A dropped call then looks like any unanswered call.
+/// Linux 5.15 has no drop reasons. A dropped call then looks like any unanswered call.
 #[test]
 fn hooks_of_linux_5_15() {
     let mut log = String::new();
     let run = MeshRun::on("unanswered", "unanswered-5.15", Platform::Plain, |folder, facts| {
-        let command = BpfCommand::LoadPrograms(&["kfree_skb", "tcp_cong_state_"]);
+        let command = BpfCommand::LoadPrograms(&["kfree_skb"]);
         let daemon = BpfRefusal { command, errno: libc::EINVAL }.during(|| Daemon::start(folder, facts, &[]));
         log = daemon.log();
         daemon
     });
-    for missing in ["kfree_skb is not attached", "not reported: dropped packets", "tcp_cong_state_set is not attached"]
-    {
+    for missing in ["kfree_skb is not attached", "not reported: dropped packets"] {
         assert!(log.contains(missing), "{missing}: {log}");
     }
     let mut score = Score::new("unanswered", "the hooks of Linux 5.15");

@@ -44,6 +44,26 @@ async fn a_client_that_gives_up_shows_whether_its_request_was_read() {
 }
 
 #[tokio::test]
+#[ignore = "full: 2 minutes"]
+async fn the_scan_reports_one_call_that_hangs_among_calls_that_work() {
+    let namespace = Namespace::new();
+    let mut trace = Trace::of(&namespace);
+    let [mut hanging, mut working] = namespace.run(|| [(); 2].map(|()| Pair::open()));
+    hanging.start_http2().ask(&call(1));
+    working.start_http2().ask(&call(1));
+    for stream in (3..128).step_by(2) {
+        hanging.ask(&call(stream)).answer(&frame(1, 5, stream, b"\x88"));
+        // This connection has a waiting call at each scan too, but never the same one.
+        working.ask(&call(stream)).answer(&frame(1, 5, stream - 2, b"\x88"));
+        trace.scan_for_late_events();
+        stay_silent(2000);
+    }
+    trace.detach();
+    assert_eq!(waits(&trace, &hanging), [(WaitStage::Waiting, false, None)]);
+    assert_eq!(waits(&trace, &working), []);
+}
+
+#[tokio::test]
 async fn the_scan_reports_a_server_that_does_not_read() {
     let namespace = Namespace::new();
     let mut trace = Trace::of(&namespace);

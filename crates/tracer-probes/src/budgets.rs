@@ -1,0 +1,87 @@
+//! Reads the counts of what the probes left out for containers past their budget (`docs/kernel.md#budgets`).
+
+use std::collections::HashMap as StdHashMap;
+use std::time::Duration;
+
+use aya::Pod;
+use aya::maps::{HashMap, MapData};
+use tracer_common::budget::{Budget, OwnerKey, SAVED_SECONDS, shed};
+use tracer_engine::socket::{ShedCounts, ShedEvent};
+use tracer_istio::net::{CgroupId, Ktime, NetNs};
+
+use super::scope::parse_address;
+
+#[repr(transparent)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub(super) struct BudgetKey(OwnerKey);
+
+#[repr(transparent)]
+#[derive(Clone, Copy)]
+pub(super) struct BudgetValue(Budget);
+
+// SAFETY: both consist of integers without implicit padding (`tracer_common` asserts their sizes).
+unsafe impl Pod for BudgetKey {}
+// SAFETY: as above.
+unsafe impl Pod for BudgetValue {}
+
+pub(super) type BudgetMap = HashMap<MapData, BudgetKey, BudgetValue>;
+
+/// The budget of a container that has used none for this long is removed. By then it has saved up as much as a new one.
+const IDLE: Duration = Duration::from_mins(1);
+
+pub(super) struct BudgetReader {
+    map: BudgetMap,
+    /// The counts that were reported so far.
+    reported: StdHashMap<BudgetKey, [u64; shed::COUNT]>,
+    /// The probes' counter `SHED` at the last reading, and the time of this reading.
+    last: (u64, Ktime),
+}
+
+impl BudgetReader {
+    pub(super) fn new(map: BudgetMap) -> Self {
+        Self { map, reported: StdHashMap::new(), last: (0, Ktime(0)) }
+    }
+
+    /// Returns the new counts. `changes` is the probes' counter `SHED`. While it stays the same, this reads the map only
+    /// once in `IDLE`.
+    pub(super) fn take_events(&mut self, at: Ktime, changes: u64) -> Vec<ShedEvent> {
+        if changes == self.last.0 && at.since(self.last.1) < IDLE {
+            return Vec::new();
+        }
+        self.last = (changes, at);
+        let second = Duration::from_nanos(at.0).as_secs() + u64::from(SAVED_SECONDS);
+        let (mut events, mut idle) = (Vec::new(), Vec::new());
+        // Only this reader removes entries, so none can vanish during the loop.
+        for (key, BudgetValue(budget)) in self.map.iter().flatten() {
+            let before = self.reported.insert(key, budget.counts).unwrap_or_default();
+            let new = |index: usize| budget.counts[index].saturating_sub(before[index]);
+            let counts = ShedCounts {
+                connects: new(shed::CONNECTS),
+                accepts: new(shed::ACCEPTS),
+                failed_connects: new(shed::FAILED_CONNECTS),
+                error_answers: new(shed::ERROR_ANSWERS),
+                other_failures: new(shed::OTHER_FAILURES),
+                unread: new(shed::UNREAD),
+            };
+            if budget.counts != before {
+                let (netns, cgroup, ip) = (NetNs(key.0.netns), CgroupId(key.0.cgroup), parse_address(budget.address));
+                let hides_peers = new(shed::HIDDEN) > 0;
+                events.push(ShedEvent { at, netns, cgroup, ip, counts, casts_doubt: false, hides_peers });
+            } else if second > u64::from(budget.second) + IDLE.as_secs() {
+                idle.push(key);
+            }
+        }
+        for key in idle {
+            if self.map.remove(&key).is_ok() {
+                self.reported.remove(&key);
+            }
+        }
+        events
+    }
+}
+
+impl std::fmt::Debug for BudgetReader {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BudgetReader").field("owners", &self.reported.len()).finish_non_exhaustive()
+    }
+}
