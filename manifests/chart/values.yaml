@@ -88,7 +88,7 @@ namespaceLabels: {}
 podLabels: {}
 podAnnotations: {}
 
-# More flags of `mesh-tracer run`, such as [--journal-size=1GiB, --pods=node]. They override the chart's own flags.
+# More flags of `mesh-tracer run`, such as [--journal-size=1GiB, --journal-fold=off]. They override the chart's own flags.
 extraArgs: []
 
 # More environment variables: [{name: RUST_LOG, value: debug}]

@@ -12,6 +12,7 @@ mod lookups;
 mod merge;
 mod open_reports;
 pub(crate) mod outline;
+mod outages;
 mod peers;
 mod recorded_gaps;
 mod source_state;
@@ -50,7 +51,8 @@ use std::sync::Arc;
 use store::StoreStream;
 use tape_stream::TapeStream;
 use tracer_api::{
-    Client, ClusterFlags, FailedServer, InvalidLine, Line, ObserveRequest, Record, Request, SearchTexts, Server, Status,
+    Client, ClusterFlags, FailedServer, FoldedFlow, InvalidLine, Line, ObserveRequest, Record, Request, SearchTexts,
+    Server, Status,
 };
 use tracer_kube::watch::ApiTarget;
 use tracer_program::exit::CommandError;
@@ -269,6 +271,17 @@ impl SourceLine {
             fix.commands = fix.plan.commands(cluster);
             record.to_line().trim_end().clone_into(&mut self.text);
         }
+    }
+
+    /// Keeps only some flows of a folded record. Returns `false` if none remains. Any other line stays as it is.
+    pub(crate) fn retain_folded(&mut self, is_kept: impl Fn(&FoldedFlow<'_>) -> bool) -> bool {
+        let Ok(Line::Record(record)) = &mut self.parsed else { return true };
+        if !record.folded_flows().all(|flow| is_kept(&flow)) {
+            let Some(part) = record.select_flows(is_kept) else { return false };
+            part.to_line().trim_end().clone_into(&mut self.text);
+            **record = part;
+        }
+        true
     }
 
     fn record(&self) -> Option<&Record> {

@@ -136,7 +136,8 @@ impl Daemon {
 
         let socket = DaemonSocket::bind(&socket).map_err(CommandError::unavailable)?;
         let listener = HttpListener::bind(listen).await.map_err(CommandError::unavailable)?;
-        let journal = journal.map(|JournalConfig { target, size }| {
+        let fold = journal.as_ref().and_then(|journal| journal.fold);
+        let journal = journal.map(|JournalConfig { target, size, fold: _ }| {
             Journal::open_or_retry_later(&target, size).with_failure_journal(size)
         });
 
@@ -156,6 +157,7 @@ impl Daemon {
         let earlier: Vec<_> =
             earlier.into_iter().map(|(time, line)| OutputRecord::from_journal(time, line, &origin, epoch)).collect();
         hub.publish(&earlier);
+        hub.set_fold(fold);
         let (inventory, inventory_writer) = open_inventory(inventory, &origin).map_err(CommandError::unavailable)?;
         let journal_counts = journal.as_ref().map(Journal::counts);
         let (export, export_counts) = match otlp {
@@ -211,6 +213,7 @@ impl Daemon {
             istio: istio.clone(),
             engine,
             on_demand,
+            fold,
         };
         let tape = tape.map(|file| TapeRecorder::start(file, &header)).transpose();
         let (tape, tape_thread) = tape.map_err(CommandError::unavailable)?.unzip();
@@ -224,7 +227,8 @@ impl Daemon {
         drop(probes_block);
 
         let (journal_queue, journal_thread) = match journal {
-            Some(journal) => {
+            Some(mut journal) => {
+                journal.resume(&origin.node, clock::wall(), header.engine.stall_deadline);
                 let stop = stop.clone();
                 // If the journal goes to stdout and stdout is a pipe, the daemon stops when the reader closes the pipe.
                 let (queue, thread) = journal.start(move || stop.set()).map_err(CommandError::unavailable)?;

@@ -16,7 +16,11 @@ use tracer_objects::IstioInstallation;
 use tracer_probes::ProbeConfig;
 use tracer_program::daemon_args::{RunArgs, Switch, TracedConnections, WatchedPods};
 use tracer_program::source::{FactsSource, SourceError};
+use tracer_program::values::FoldArg;
+use tracer_recording::aggregate::LONGEST_DELAY;
 use tracer_system::process;
+
+const _: () = assert!(FoldArg::LONGEST.as_secs() <= LONGEST_DELAY.as_secs());
 
 #[derive(Clone, Debug)]
 pub struct DaemonConfig {
@@ -59,6 +63,8 @@ pub enum JournalTarget {
 pub struct JournalConfig {
     pub target: JournalTarget,
     pub size: u64,
+    /// The longest time for which healthy repeats wait in a fold. `None` if each gets a record of its own.
+    pub fold: Option<Duration>,
 }
 
 /// The connections that are traced.
@@ -98,6 +104,7 @@ impl TryFrom<RunArgs> for DaemonConfig {
             pods,
             journal,
             journal_size,
+            journal_fold,
             inventory,
             tape,
             listen,
@@ -173,7 +180,11 @@ impl TryFrom<RunArgs> for DaemonConfig {
                 ..EngineConfig::default()
             },
             scope,
-            journal: journal.map(|path| JournalConfig { target: journal_target(&path), size: journal_size.0 }),
+            journal: journal.map(|path| JournalConfig {
+                target: journal_target(&path),
+                size: journal_size.0,
+                fold: journal_fold.0,
+            }),
             inventory,
             tape,
             listen,

@@ -135,6 +135,7 @@ impl Record {
                 count: failure.count,
                 since: epoch.at(failure.since),
                 various: Vec::new(),
+                each: None,
             }),
             failure: failure.as_deref().map(|failure| Box::new(failure.into())),
             gateway: gateway.as_deref().map(|gateway| Box::new(gateway.into())),
@@ -349,7 +350,7 @@ fn service_name(service: Option<&ObjectKey>) -> Option<String> {
 /// Returns the first 64 bits of SHA-256 over the client's and then the server's initial sequence number, both
 /// big-endian. The nodes of both endpoints compute the same value. The hash hides the sequence numbers, because an
 /// attacker could use them to inject data into the connection.
-fn hash_handshake(Handshake { client_isn, server_isn }: Handshake) -> String {
+pub fn hash_handshake(Handshake { client_isn, server_isn }: Handshake) -> String {
     use std::fmt::Write;
     let digest = Sha256::new().chain_update(client_isn.to_be_bytes()).chain_update(server_isn.to_be_bytes()).finalize();
     digest.iter().take(8).fold(String::with_capacity(16), |mut hex, byte| {

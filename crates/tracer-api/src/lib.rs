@@ -11,6 +11,8 @@ mod network_policy;
 mod proxy_log;
 mod step;
 mod record;
+mod fold;
+mod outage;
 mod encode;
 mod socket;
 mod batch;
@@ -24,7 +26,7 @@ mod analyze;
 pub use analyze::{AnalyzeAnswer, Finding, FindingCall, ManifestChange, ManifestPlace, Severity};
 pub use batch::{BatchError, BatchQuestion, InvalidQuestion};
 pub use coverage::{AllClear, Conclusion, Coverage, Gap, GuardStatus, Limitation};
-pub use encode::{Origin, PublicCode};
+pub use encode::{Origin, PublicCode, hash_handshake};
 pub use explain::{
     CallDestination, CallSource, CandidatePath, ExplainAnswer, GatewayHop, Hop, HopAddress, LikelyCase, ProxyReply,
 };
@@ -32,6 +34,7 @@ pub use fix::{
     Advice, CallFix, CallLookup, Calls, ClusterFlags, FailedCall, Fix, FixLimits, FixReport, FixStep, Fixes, ObjectRef,
     PatchedVerdict, Plan,
 };
+pub use fold::{FOLDED_TEXT, FoldedFlow, FoldedFlows};
 pub use impact::{
     CallImpact, ImpactAnswer, ImpactBasis, ImpactCaller, ImpactFixes, ImpactGroup, ImpactVerdict, NamespaceImpact,
     ObjectImpact, RouteImpact, StrictAnswer, StrictScope,
@@ -39,6 +42,7 @@ pub use impact::{
 pub use inventory::{ClientConnections, ConnectionPeer, InventoryEnd, InventoryHeader, InventoryLine, SeenConnection};
 pub use line::JsonLine;
 pub use network_policy::NetworkPolicyAnswer;
+pub use outage::{Outage, OutageCause};
 pub use proxy_log::ProxyLog;
 pub use record::{
     Candidate, Client, DroppedPackets, Evidence, FailedServer, Failure, GatewayVisit, InvalidLine, LOSS_TEXT, Leg,

@@ -207,8 +207,8 @@ pub struct Candidate {
     pub cause: Option<Code>,
 }
 
-/// The flows that one record stands for. Several flows share a record in two cases: a pod opens very many similar
-/// connections, or the record is a summary for an OpenTelemetry collector.
+/// The flows that one record stands for. Several flows share a record in three cases: a pod opens very many similar
+/// connections, a journal folds healthy repeats, or the record is a summary for an OpenTelemetry collector.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RepeatedFlows {
     /// The number of flows, including the one that the record's other fields describe. In a failure, it is the
@@ -220,6 +220,9 @@ pub struct RepeatedFlows {
     /// The properties that differ among the flows: `client` and `server` (IP addresses), `port` (the server's port),
     /// `host` (the host that was asked of a gateway, or of DNS).
     pub various: Vec<Code>,
+    /// Present in a folded record (`docs/records.md#folds`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub each: Option<Box<crate::FoldedFlows>>,
 }
 
 /// How a request failed.

@@ -165,6 +165,9 @@ pub struct Status {
     /// The daemon has all failures and rejected flows from this time on. Absent if it ignores `ObserveRequest::since`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failures_since: Option<Timestamp>,
+    /// The latest times in which no daemon wrote to this journal, the oldest first. The first can include several.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub restarts: Vec<crate::Outage>,
     /// Null if `--events` is off, or if there has been no Kubernetes Event yet.
     #[serde(default)]
     pub kubernetes_events: Option<KubernetesEventCounts>,

@@ -3,7 +3,7 @@
 use crate::otlp_args::OtlpArgs;
 use crate::socket::DEFAULT_SOCKET;
 use crate::source::KubeArgs;
-use crate::values::{SizeArg, parse_duration, parse_listen_address};
+use crate::values::{FoldArg, SizeArg, parse_duration, parse_listen_address};
 use clap::{Args, ValueEnum};
 use ipnet::IpNet;
 use std::net::SocketAddr;
@@ -32,6 +32,10 @@ pub struct RunArgs {
     /// to a quarter of this size in addition
     #[arg(long, value_name = "SIZE", default_value = "256MiB")]
     pub journal_size: SizeArg,
+    /// Fold the healthy repeats of a call into one record of the journal, which is written after at most this time.
+    /// Failures are never folded. At most 10m
+    #[arg(long, value_name = "DURATION|off", default_value = "off")]
+    pub journal_fold: FoldArg,
     /// Keep the connections of the last 30 days in this file, for `impact` [default: only in memory]
     #[arg(long, value_name = "FILE")]
     pub inventory: Option<PathBuf>,

@@ -34,6 +34,27 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// The value of `--journal-fold`. `None` stands for `off`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FoldArg(pub Option<Duration>);
+
+impl FoldArg {
+    /// The longest time by which readers expect a line of a journal to be late.
+    pub const LONGEST: Duration = Duration::from_mins(10);
+}
+
+impl FromStr for FoldArg {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match parse_duration(text) {
+            _ if text == "off" => Ok(Self(None)),
+            Ok(interval) if (Duration::from_secs(1)..=Self::LONGEST).contains(&interval) => Ok(Self(Some(interval))),
+            _ => Err("expected a duration from 1s to 10m, or off".to_owned()),
+        }
+    }
+}
+
 /// Parses `ADDR:PORT`. An IPv6 address needs no brackets, so that `$(POD_IP):9464` in a manifest fits both families.
 pub fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
     let without_brackets = || {

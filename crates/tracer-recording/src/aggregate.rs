@@ -184,6 +184,12 @@ impl FlowAggregator {
         self.failures.tick(now, emit);
     }
 
+    /// Returns the time of the oldest flow or failure that waits in a group.
+    pub fn waiting_since(&self) -> Option<Ktime> {
+        let groups = self.flows.groups.iter().chain(self.failures.groups.iter());
+        groups.filter_map(|group| Some(group.held.as_ref()?.1.since)).min()
+    }
+
     /// Emits all records that wait in their groups.
     pub fn drain(&mut self, emit: &mut Emit<'_>) {
         for (_, group) in self.flows.groups.iter_mut().chain(self.failures.groups.iter_mut()) {

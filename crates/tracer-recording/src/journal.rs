@@ -17,3 +17,13 @@ pub fn failure_journal(path: &Path) -> PathBuf {
     name.push(".failures");
     name.into()
 }
+
+/// The size of a state file in bytes.
+pub const STATE_SIZE: usize = 4096;
+
+/// Returns the path of the state file, `FILE.state`. Its lines are notices of what the journal lacks.
+pub fn state_file(path: &Path) -> PathBuf {
+    let mut name = OsString::from(path);
+    name.push(".state");
+    name.into()
+}

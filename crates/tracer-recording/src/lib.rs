@@ -9,6 +9,7 @@ pub mod answers;
 pub mod fair;
 pub mod aggregate;
 pub mod output;
+pub mod fold;
 pub mod journal;
 pub mod inventory;
 pub mod tape;

@@ -2,9 +2,12 @@
 
 use crate::aggregate::{DifferingFields, Repetition};
 use crate::fair::RecordOwner;
+use crate::fold::FoldMember;
 use jiff::Timestamp;
 use std::sync::{Arc, OnceLock};
-use tracer_api::{JsonLine, LOSS_TEXT, Loss, Origin, Record, RepeatedFlows};
+use tracer_api::{
+    FoldedFlow, JsonLine, LOSS_TEXT, Loss, Origin, Outage, OutageCause, Record, RepeatedFlows, hash_handshake,
+};
 use tracer_engine::record::{FlowRecord, VerdictScope};
 use tracer_istio::net::Ktime;
 use tracer_istio::verdict::Class;
@@ -32,6 +35,8 @@ pub struct OutputRecord {
 #[derive(Debug)]
 enum OutputContent {
     Flow(Box<FlowRecord>, Option<Repetition>),
+    /// Healthy repeats of a call: the record of the last flow, and all flows.
+    Folded(Arc<OutputRecord>, Vec<FoldMember>),
     /// A notice of loss: a line with the number of kernel events and records that were lost.
     Lost(Ktime, Loss),
     /// A line that an earlier daemon on this node wrote to the journal.
@@ -57,6 +62,14 @@ impl OutputRecord {
         Self::new(OutputContent::FromJournal(time), OnceLock::from(line), origin, epoch)
     }
 
+    /// Returns the record for these flows, the last of which is this one.
+    pub(crate) fn fold(self: &Arc<Self>, flows: Vec<FoldMember>) -> Arc<Self> {
+        if flows.len() < 2 {
+            return Arc::clone(self);
+        }
+        Self::new(OutputContent::Folded(Arc::clone(self), flows), OnceLock::new(), &self.origin, self.epoch)
+    }
+
     fn new(content: OutputContent, line: OnceLock<JsonLine>, origin: &Arc<Origin>, epoch: Epoch) -> Arc<Self> {
         Arc::new(Self { content, origin: Arc::clone(origin), epoch, line })
     }
@@ -65,6 +78,7 @@ impl OutputRecord {
     pub fn flow(&self) -> Option<&FlowRecord> {
         match &self.content {
             OutputContent::Flow(record, _) => Some(record),
+            OutputContent::Folded(last, _) => last.flow(),
             OutputContent::Lost(..) | OutputContent::FromJournal(_) => None,
         }
     }
@@ -80,7 +94,9 @@ impl OutputRecord {
 
     pub fn line(&self) -> &JsonLine {
         self.line.get_or_init(|| match &self.content {
-            OutputContent::Flow(..) => self.to_public().map(|record| record.to_line()).unwrap_or_default(),
+            OutputContent::Flow(..) | OutputContent::Folded(..) => {
+                self.to_public().map(|record| record.to_line()).unwrap_or_default()
+            }
             OutputContent::Lost(at, loss) => loss.to_line(self.epoch.at(*at), &self.origin.node),
             // This branch is never reached, because `from_journal` has already set the line.
             OutputContent::FromJournal(_) => JsonLine::default(),
@@ -91,12 +107,16 @@ impl OutputRecord {
     pub fn count_repeats(&self) -> u64 {
         match &self.content {
             OutputContent::Flow(_, Some(repeated)) => repeated.count.saturating_sub(1),
+            OutputContent::Folded(_, flows) => flows.len() as u64 - 1,
             _ => 0,
         }
     }
 
     /// Returns the record as readers see it. Returns `None` for a notice of loss, and for a line of an earlier daemon.
     pub fn to_public(&self) -> Option<Record> {
+        if let OutputContent::Folded(last, flows) = &self.content {
+            return Some(Record { repeated: list_folded(flows, self.epoch), ..last.to_public()? });
+        }
         let OutputContent::Flow(record, repeated) = &self.content else { return None };
         let mut public = Record::new(record, &self.origin, self.epoch);
         if let Some(repeated) = repeated {
@@ -121,7 +141,7 @@ impl OutputRecord {
                     || matches!(record.revises, Some((Class::Rejected, _)))
             }
             OutputContent::Lost(..) => true,
-            OutputContent::FromJournal(_) => false,
+            OutputContent::Folded(..) | OutputContent::FromJournal(_) => false,
         }
     }
 
@@ -137,18 +157,31 @@ impl OutputRecord {
     pub fn time(&self) -> Timestamp {
         match self.content {
             OutputContent::FromJournal(time) => time,
-            OutputContent::Flow(..) | OutputContent::Lost(..) => self.epoch.at(self.at()),
+            OutputContent::Flow(..) | OutputContent::Folded(..) | OutputContent::Lost(..) => self.epoch.at(self.at()),
         }
     }
 
-    /// Returns a notice of the events and records that are missing before this record.
-    pub fn gap_before(&self, missing: Loss) -> Arc<Self> {
-        Self::from_loss(self.at(), missing, &self.origin, self.epoch)
+    /// Returns what a journal lacks without this record.
+    pub fn to_outage(&self, cause: OutageCause) -> Outage {
+        let records = |count: u64| Loss { events: 0, records: count.max(1) };
+        let (since, lost) = match &self.content {
+            OutputContent::Flow(_, Some(repeated)) => (repeated.since, records(repeated.count)),
+            OutputContent::Flow(flow, None) => {
+                flow.failure.as_ref().map_or((flow.at, records(1)), |failure| (failure.since, records(failure.count)))
+            }
+            OutputContent::Folded(_, flows) => {
+                (flows.first().map_or(self.at(), |first| first.at), records(flows.len() as u64))
+            }
+            OutputContent::Lost(at, loss) => (*at, *loss),
+            _ => (self.at(), records(1)),
+        };
+        Outage { lost, ..Outage::new(cause, &self.origin.node, self.epoch.at(since).min(self.time()), self.time()) }
     }
 
     fn at(&self) -> Ktime {
         match &self.content {
             OutputContent::Flow(record, _) => record.at,
+            OutputContent::Folded(last, _) => last.at(),
             OutputContent::Lost(at, _) => *at,
             OutputContent::FromJournal(_) => Ktime(0),
         }
@@ -159,5 +192,15 @@ fn to_repeated_flows(Repetition { count, since, various }: Repetition, epoch: Ep
     let DifferingFields { client, server, port, host } = various;
     let various = [(client, "client"), (server, "server"), (port, "port"), (host, "host")];
     let various = various.into_iter().filter_map(|(differs, name)| differs.then_some(name.into())).collect();
-    RepeatedFlows { count, since: epoch.at(since), various }
+    RepeatedFlows { count, since: epoch.at(since), various, each: None }
+}
+
+fn list_folded(flows: &[FoldMember], epoch: Epoch) -> Option<RepeatedFlows> {
+    let handshakes: Vec<_> = flows.iter().map(|flow| flow.handshake.map(hash_handshake)).collect();
+    let flows = flows.iter().zip(&handshakes).map(|(flow, handshake)| FoldedFlow {
+        time: epoch.at(flow.at),
+        serial: flow.id.0,
+        handshake: handshake.as_deref(),
+    });
+    RepeatedFlows::from_folded(&flows.collect::<Vec<_>>())
 }

@@ -6,6 +6,7 @@ mod joined;
 pub use joined::{JoinedReplay, PlayedTape, ReplayItem};
 
 use crate::aggregate::{Emit, FlowAggregator};
+use crate::fold::RecordFolder;
 use crate::output::OutputRecord;
 use crate::tape::{TapeError, TapeHeader, TapeInput};
 use jiff::Timestamp;
@@ -32,6 +33,7 @@ pub struct Replay<I> {
     origin: Arc<Origin>,
     epoch: Epoch,
     aggregator: FlowAggregator,
+    folder: Option<RecordFolder>,
     records: VecDeque<Arc<OutputRecord>>,
     counts: ReplayCounts,
     has_ended: bool,
@@ -56,7 +58,7 @@ pub struct ReplayCounts {
 impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Replay<I> {
     /// Creates a replay. `inputs` can be all inputs of the tape, or a selection of them.
     pub fn new(header: &TapeHeader, inputs: I) -> Self {
-        let TapeHeader { kernel: _, node, boot, started, istio, engine, on_demand } = header;
+        let TapeHeader { kernel: _, node, boot, started, istio, engine, on_demand, fold: _ } = header;
         let beginning = engine.attached.map(|attached| Epoch::from_boot(*boot).at(attached));
         let engine = if *on_demand { Engine::on_demand(*engine, node.as_str().into()) } else { Engine::new(*engine) };
         Self {
@@ -66,12 +68,19 @@ impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Replay<I> {
             origin: Arc::new(Origin { node: node.as_str().into(), started: started.unwrap_or(*boot) }),
             epoch: Epoch::from_boot(*boot),
             aggregator: FlowAggregator::new(),
+            folder: None,
             records: VecDeque::new(),
             counts: ReplayCounts::default(),
             has_ended: false,
             beginning,
             latest: None,
         }
+    }
+
+    /// Folds healthy repeats as the daemon did for its journal. Otherwise, the records are those of its socket.
+    #[must_use]
+    pub fn with_folds(self, header: &TapeHeader) -> Self {
+        Self { folder: header.fold.map(RecordFolder::new), ..self }
     }
 
     pub fn counts(&self) -> &ReplayCounts {
@@ -100,6 +109,7 @@ impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Replay<I> {
 
     fn play(&mut self, input: TapeInput) {
         self.counts.inputs += 1;
+        let folded = self.records.len();
         self.latest = self.latest.max(input.at());
         self.beginning = self.beginning.or_else(|| Some(self.epoch.at(self.latest?)));
         match &input {
@@ -123,14 +133,26 @@ impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Replay<I> {
         if let Some(now) = tick {
             aggregator.tick(now, emit);
         }
+        self.fold(folded, |folder, out| tick.into_iter().for_each(|now| folder.tick(now, out)));
     }
 
     fn end(&mut self) {
         self.has_ended = true;
+        let folded = self.records.len();
         let Self { engine, aggregator, records, origin, epoch, .. } = self;
         let emit = &mut |flow, repeated| records.push_back(OutputRecord::from_flow(flow, repeated, origin, *epoch));
         engine.drain(&mut |record| aggregate(record, aggregator, emit));
         aggregator.drain(emit);
+        self.fold(folded, RecordFolder::drain);
+    }
+
+    /// Passes the records from the position `first` on through the folder, and then runs `step`.
+    fn fold(&mut self, first: usize, step: impl FnOnce(&mut RecordFolder, &mut Vec<Arc<OutputRecord>>)) {
+        let Some(folder) = &mut self.folder else { return };
+        let mut ready = Vec::new();
+        self.records.drain(first..).for_each(|record| folder.take(&record, &mut ready));
+        step(folder, &mut ready);
+        self.records.extend(ready);
     }
 }
 

@@ -41,8 +41,8 @@ use zstd::Encoder;
 ///    wall clock.
 /// 3. A new kind of input reports a socket that disappeared without a close event.
 /// 4. New kinds of inputs report what follows a connection's first bytes.
-/// 5. The objects of gateways, and an input that reports whether their routes are kept. DNS look-ups, and `dns` in the
-///    header.
+/// 5. The objects of gateways, and an input that reports whether their routes are kept. DNS look-ups, and `dns` and
+///    `fold_ns` in the header.
 pub const VERSION: u32 = 5;
 
 /// One input of the engine, as its source delivered it.
@@ -100,6 +100,8 @@ pub struct TapeHeader {
     pub engine: EngineConfig,
     /// Whether facts about other nodes were read on demand.
     pub on_demand: bool,
+    /// The value of `--journal-fold`.
+    pub fold: Option<Duration>,
 }
 
 /// The version of a tape. It is read before the rest of the header, because a later format may change all other fields.
@@ -133,6 +135,8 @@ struct HeaderLine {
     pods_of_all_nodes: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     on_demand: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    fold_ns: Option<u64>,
 }
 
 impl TapeInput {
@@ -163,8 +167,16 @@ impl TapeInput {
 
 impl TapeHeader {
     fn to_line(&self) -> impl Serialize + use<> {
-        let Self { kernel, node, boot, started, istio: IstioInstallation { namespace, revisions }, engine, on_demand } =
-            self;
+        let Self {
+            kernel,
+            node,
+            boot,
+            started,
+            istio: IstioInstallation { namespace, revisions },
+            engine,
+            on_demand,
+            fold,
+        } = self;
         HeaderLine {
             mesh_tracer_tape: VERSION,
             recorded_by: format!("mesh-tracer {}", env!("CARGO_PKG_VERSION")),
@@ -181,6 +193,7 @@ impl TapeHeader {
             stall_deadline_ms: to_millis(engine.stall_deadline),
             pods_of_all_nodes: engine.pods_of_all_nodes,
             on_demand: *on_demand,
+            fold_ns: fold.map(|interval| (Ktime(0) + interval).0),
         }
     }
 
@@ -207,6 +220,7 @@ impl TapeHeader {
             started: line.started,
             istio: IstioInstallation { namespace: line.istio_namespace, revisions: line.revisions },
             on_demand: line.on_demand,
+            fold: line.fold_ns.filter(|interval| *interval > 0).map(Duration::from_nanos),
             engine,
         })
     }

@@ -80,11 +80,15 @@ pub async fn explain_flow(
     guard: &ClassGuard,
     out: &mut (impl Write + ?Sized),
 ) -> Result<GuardStatus, CommandError> {
-    let mut state = SourceState::default();
+    let (mut state, mut afterwards) = (SourceState::default(), TimeRange::ALL);
     let mut answer = match source.daemons().await? {
-        None => explain_records(read_records(source, id, &mut state).await?).ok_or_else(|| {
-            CommandError::input(anyhow!("cannot find flow {id} in the journal; `observe -o json` shows all ids"))
-        })?,
+        None => {
+            let records = read_records(source, id, &mut state).await?;
+            afterwards.since = records.first().map_or(afterwards.since, |first| first.time);
+            explain_records(records).ok_or_else(|| {
+                CommandError::input(anyhow!("cannot find flow {id} in the journal; `observe -o json` shows all ids"))
+            })?
+        }
         Some(daemons) => match daemons.explain_flow(id).await {
             // The flow may have left the daemon's backlog, and still be in its journal.
             Err(error) if client::is_refusal(&error) => explain_records(daemons.find_records(id).await).ok_or(error)?,
@@ -93,7 +97,7 @@ pub async fn explain_flow(
     };
     answer.commands = answer.plan.commands(&source.cluster_flags());
     let mut spread = SpreadAnswer { coverage: answer.coverage(), answer, others: None };
-    spread.coverage.extend(state.find_losses());
+    spread.coverage.extend(state.find_losses().chain(state.find_outages(afterwards)));
     keep_result(spread.judge(guard), write_answer(&spread.answer, format, out).and_then(|()| out.flush()))
 }
 

@@ -173,11 +173,15 @@ impl<'o> Observer<'o> {
     }
 
     /// Adds a line, and keeps at most `limit` pending records.
-    fn add_line(&mut self, line: SourceLine, limit: Option<usize>) {
+    fn add_line(&mut self, mut line: SourceLine, limit: Option<usize>) {
         let range = self.options.range();
         self.source.add_line(&line, range);
+        if let Ok(Line::Record(record)) = &line.parsed {
+            self.open.settle(record);
+        }
+        // A fold without a flow in the range keeps its time, which is outside the range too.
+        line.retain_folded(|flow| range.contains(flow.time));
         let SourceLine { text, parsed: Ok(Line::Record(record)) } = line else { return };
-        self.open.settle(&record);
         let is_of_subject = self.subject.accept(&record);
         let bears = |server: Option<&str>| is_of_subject && (server.is_none() || self.subject.is_about_server(&record));
         self.source.peers.add_record(&record, range, bears);
@@ -245,6 +249,7 @@ impl<'o> Observer<'o> {
         };
         let status = options.guard.judge(&coverage, self.classes.iter().map(|class| &**class));
         let conclusion = coverage.conclude(!self.classes.is_empty()).code();
+        self.source.lost += Loss { events: 0, records: self.source.outages.count_unwritten(options.range()) };
         ObserveSummary {
             counts: self.counts,
             source: self.source,

@@ -23,7 +23,7 @@ pub fn replay(
     out: &mut (impl Write + ?Sized),
 ) -> Result<(CommandAnswer, ReplaySummary), CommandError> {
     let (mut summary, mut records) = (ReplaySummary::default(), 0);
-    for item in tapes {
+    for item in tapes.with_folds() {
         match item {
             ReplayItem::Record(record) => {
                 records += u64::from(record.flow().is_some());

@@ -96,6 +96,7 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
         journal_since: _,
         journal_error,
         failures_since: _,
+        restarts: _,
         kubernetes_events,
         export,
         memory,

@@ -6,6 +6,7 @@
 mod answer_text;
 mod call;
 mod flows;
+mod folds;
 mod gaps;
 mod gateways;
 mod headline;

@@ -1,6 +1,7 @@
 //! Finds out from a daemon's status what its records lack.
 
 use super::lookups::is_dns_hook;
+use super::outages::round_up;
 use super::time_spans::{TimeQuestion, begins_after};
 use crate::units::format_age;
 use jiff::{SignedDuration, Timestamp};
@@ -38,10 +39,13 @@ impl DaemonHistory {
 pub(super) fn check_window(status: &Status, question: &TimeQuestion) -> Vec<(bool, Gap)> {
     let (since, started) = (question.range.since, status.started);
     let DaemonHistory { records, failures } = DaemonHistory::of(status);
-    let has_restarted = begins_after(started, since) && started.duration_since(failures) > STARTUP;
+    let restarts: Vec<_> = status.restarts.iter().filter(|restart| restart.time >= since).collect();
+    let has_restarted =
+        !restarts.is_empty() || begins_after(started, since) && started.duration_since(failures) > STARTUP;
+    let resumed = restarts.last().map_or(started, |restart| round_up(restart.time));
     // Each remedy closes both gaps, so it names no time before a restart.
     let later =
-        |time: Timestamp| format!("ask with --since {:.0}", if has_restarted { time.max(started) } else { time });
+        |time: Timestamp| format!("ask with --since {:.0}", if has_restarted { time.max(resumed) } else { time });
     let mut found = Vec::new();
     if begins_after(records, since) {
         let has_whole_journal = status.journal_since.is_some_and(|begin| begin.duration_since(started) <= STARTUP);
@@ -64,7 +68,9 @@ pub(super) fn check_window(status: &Status, question: &TimeQuestion) -> Vec<(boo
         found.push((bears, Gap::new(GapKind::Window, says).with_remedy(remedy)));
     }
     if has_restarted {
-        let says = format!("the daemon restarted at {started:.0}, and nothing was recorded while no daemon ran");
+        let times = restarts.iter().map(|own| format!(", from {:.0} to {:.0}", own.since, round_up(own.time)));
+        let times = times.collect::<Vec<_>>().concat();
+        let says = format!("the daemon restarted at {started:.0}, and nothing was recorded while no daemon ran{times}");
         found.push((true, Gap::new(GapKind::Window, says).with_remedy(later(started))));
     }
     if question.is_until_given && question.range.until.duration_since(status.time) > STARTUP {

@@ -4,12 +4,13 @@
 //! reads the time of every line, which needs no parsing. It notes the times of each block of lines, and a search reads
 //! only the blocks that touch its range.
 
+use super::SourceLine;
 use super::journal_text::{
     MAX_LINE, OpenedFiles, broken_part_error, has_failure_journals, is_failure_journal, journal_error, no_record_error,
     open_journal_text, split_lines,
 };
 use super::source_state::{NoticeOrigin, SourceState};
-use super::time_spans::{TimeRange, TimeSpans, run_of};
+use super::time_spans::{TimeRange, run_of};
 use jiff::Timestamp;
 use memchr::{memchr, memmem, memrchr2};
 use std::fs::File;
@@ -18,7 +19,7 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::Duration;
-use tracer_api::{Line, read_line, split_time};
+use tracer_api::{FOLDED_TEXT, Line, read_line, split_time};
 use tracer_program::exit::CommandError;
 use tracer_recording::joined::{has_compressed_part, is_broken_end};
 use tracer_text::read_json;
@@ -71,8 +72,9 @@ struct FileSurvey {
 impl JournalIndex {
     /// Opens the journals with their rotated files and their failure journals.
     pub(crate) async fn open(paths: &[PathBuf]) -> Result<Self, CommandError> {
-        let (mut opened, mut files) = (OpenedFiles::default(), Vec::new());
+        let (mut opened, mut files, mut state) = (OpenedFiles::default(), Vec::new(), Vec::new());
         for path in paths {
+            state.extend(opened.read_state(path)?);
             let Some(set) = opened.open_set(path, true)? else { continue };
             files.extend(set.previous.into_iter().chain([set.current]).chain(set.failures));
         }
@@ -88,6 +90,7 @@ impl JournalIndex {
         if let Some(file) = index.files.iter().find(|file| !index.has_record && file.has_text()) {
             return Err(no_record_error(file.path.display()));
         }
+        state.into_iter().for_each(|line| index.state.add_line(&SourceLine::new(line), TimeRange::ALL));
         Ok(index)
     }
 
@@ -146,15 +149,18 @@ impl JournalIndex {
 
     /// Adds a line to the state. Returns its time, and whether it looks like a whole record or notice.
     fn survey_line(&mut self, line: &[u8]) -> (Option<Timestamp>, bool) {
-        let SourceState { spans, thorough_nodes, .. } = &mut self.state;
         let head = split_head(line).filter(|_| self.has_record && line.ends_with(b"}"));
         let Some((time, node, id)) = head else {
             let parsed = read_line(&String::from_utf8_lossy(line));
             self.has_record |= parsed.is_ok();
-            let time = add_parsed(line, parsed.ok(), spans, |node| thorough_nodes.extend([node.to_owned()]));
+            let time = add_parsed(line, parsed.ok(), &mut self.state);
             return (time.or_else(|| parse_time(split_time(line)?.0)), time.is_some());
         };
+        let SourceState { spans, thorough_nodes, outages, .. } = &mut self.state;
         spans.add(node, run_of(id), TimeRange::at(time));
+        if !outages.is_folding(node) && is_folded(line) {
+            outages.add_folding_node(node);
+        }
         if self.needs_failures && !thorough_nodes.contains(node) && has_failure(line) {
             thorough_nodes.insert(node.to_owned());
         }
@@ -217,27 +223,21 @@ impl IndexedFile {
     }
 }
 
-/// Adds the time of a parsed line to `spans`, and returns it. Passes the node of a failure to `on_failure`.
-fn add_parsed(
-    text: &[u8],
-    line: Option<Line>,
-    spans: &mut TimeSpans,
-    on_failure: impl FnOnce(&str),
-) -> Option<Timestamp> {
-    match line? {
-        Line::Record(record) => {
-            spans.add(&record.node, run_of(&record.id), TimeRange::at(record.time));
-            if record.failure.is_some() {
-                on_failure(&record.node);
-            }
-            Some(record.time)
+/// Adds what a parsed line shows about its node to `state`. Returns the line's time.
+fn add_parsed(text: &[u8], line: Option<Line>, state: &mut SourceState) -> Option<Timestamp> {
+    if let Line::Record(record) = line? {
+        state.spans.add(&record.node, run_of(&record.id), TimeRange::at(record.time));
+        state.thorough_nodes.extend(record.failure.is_some().then(|| record.node.to_string()));
+        if record.is_folded() {
+            state.outages.add_folding_node(&record.node);
         }
-        Line::Lost(_) => {
-            let NoticeOrigin { time, node } = read_json(text).ok()?;
-            spans.add_notice(&node, time);
-            Some(time)
-        }
+        return Some(record.time);
     }
+    let NoticeOrigin { time, node } = read_json(text).ok()?;
+    if !state.try_add_outage(text) {
+        state.spans.add_notice(&node, time);
+    }
+    Some(time)
 }
 
 /// Returns the time, the node and the id of a record that has its keys in the daemon's order.
@@ -256,6 +256,11 @@ fn split_head(line: &[u8]) -> Option<(Timestamp, &str, &str)> {
 fn has_failure(line: &[u8]) -> bool {
     static FAILURE: LazyLock<memmem::Finder<'static>> = LazyLock::new(|| memmem::Finder::new(r#","failure":{"#));
     FAILURE.find(line).is_some()
+}
+
+fn is_folded(line: &[u8]) -> bool {
+    static FOLDED: LazyLock<memmem::Finder<'static>> = LazyLock::new(|| memmem::Finder::new(FOLDED_TEXT));
+    FOLDED.find(line).is_some()
 }
 
 fn parse_time(text: &[u8]) -> Option<Timestamp> {

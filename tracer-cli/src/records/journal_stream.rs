@@ -39,6 +39,8 @@ pub(crate) struct JournalStream {
     current: usize,
     stdin: Option<Receiver<io::Result<Vec<u8>>>>,
     ready: VecDeque<SourceLine>,
+    /// The lines of the state files. They follow the records.
+    state: Vec<String>,
     seen: SeenLines,
     follow: bool,
     is_backlog_read: bool,
@@ -79,8 +81,9 @@ type JournalId = (FileId, Option<SystemTime>);
 
 impl JournalStream {
     pub(super) fn open(paths: &[PathBuf], follow: bool, with_failures: bool) -> Result<Self, CommandError> {
-        let (mut opened, mut journals) = (OpenedFiles::default(), Vec::new());
+        let (mut opened, mut journals, mut state) = (OpenedFiles::default(), Vec::new(), Vec::new());
         for path in paths.iter().filter(|path| !is_stdin(path)) {
+            state.extend(opened.read_state(path)?);
             let reader = opened.open_set(path, with_failures)?.map(JournalReader::new).transpose();
             journals.extend(reader.map_err(|error| journal_error(path, &error))?);
         }
@@ -89,6 +92,7 @@ impl JournalStream {
             current: 0,
             stdin: paths.iter().any(|path| is_stdin(path)).then(read_stdin).transpose()?,
             ready: VecDeque::new(),
+            state,
             seen: SeenLines::default(),
             follow,
             is_backlog_read: false,
@@ -127,6 +131,10 @@ impl JournalStream {
             let has_ended = !self.follow || self.journals.is_empty();
             if has_ended && self.has_record == Some(false) {
                 return Err(no_record_error(name_input(self.journals.first())));
+            }
+            if !self.state.is_empty() {
+                self.ready.extend(self.state.drain(..).map(SourceLine::new));
+                continue;
             }
             if !mem::replace(&mut self.is_backlog_read, true) {
                 return Ok(StreamItem::BacklogEnd);

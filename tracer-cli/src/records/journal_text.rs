@@ -3,17 +3,17 @@
 
 use anyhow::anyhow;
 use memchr::{memchr2_iter, memmem};
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::{fmt, iter};
-use tracer_api::Gap;
+use tracer_api::{Gap, Outage, OutageCause};
 use tracer_istio::gap::GapKind;
 use tracer_objects::{ByteStream, open_text};
 use tracer_program::exit::CommandError;
 use tracer_recording::joined::JoinedParts;
-use tracer_recording::journal::{failure_journal, predecessor};
+use tracer_recording::journal::{STATE_SIZE, failure_journal, predecessor, state_file};
 use tracer_recording::lines::trim_line;
 use tracer_system::file_id::FileId;
 
@@ -45,8 +45,11 @@ pub(super) struct JournalSet {
 }
 
 impl OpenedFiles {
-    /// Opens a journal. Returns `None` if its file was opened before.
+    /// Opens a journal. Returns `None` if its file was opened before, or is a state file.
     pub(super) fn open_set(&mut self, path: &Path, with_failures: bool) -> Result<Option<JournalSet>, CommandError> {
+        if is_state_file(path) {
+            return Ok(None);
+        }
         let Some(current) = self.open(path.to_owned()).map_err(|error| journal_error(path, &error))? else {
             return Ok(None);
         };
@@ -61,6 +64,26 @@ impl OpenedFiles {
             failures.extend(open_other(failure_journal(path))?);
         }
         Ok(Some(JournalSet { current, previous, failures }))
+    }
+
+    /// Returns the lines of a journal's state file, or of the state file at `path`. Call it before `open_set`: an older
+    /// state admits at least as much.
+    pub(super) fn read_state(&mut self, path: &Path) -> Result<Vec<String>, CommandError> {
+        let path = if is_state_file(path) { path.to_owned() } else { state_file(path) };
+        let failed = |error| journal_error(&path, &error);
+        let opened = path.is_file().then(|| self.open(path.clone())).transpose().map_err(failed)?;
+        let Some((_, file)) = opened.flatten() else { return Ok(Vec::new()) };
+        let is_running = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+        let mut text = Vec::new();
+        file.take(STATE_SIZE as u64).read_to_end(&mut text).map_err(failed)?;
+        let to_line = |line: &[u8]| match Outage::from_line(line) {
+            // A running daemon will write what it holds, as one that stops does. Only its folds take long.
+            Some(outage @ Outage { cause: OutageCause::Unfinished, .. }) if is_running => {
+                Outage { cause: OutageCause::Stopped, ..outage }.to_line().trim_end().to_owned()
+            }
+            _ => String::from_utf8_lossy(line).into_owned(),
+        };
+        Ok(split_lines(&text).map(to_line).collect())
     }
 
     fn open(&mut self, path: PathBuf) -> io::Result<Option<(PathBuf, File)>> {
@@ -81,9 +104,16 @@ pub(super) fn is_failure_journal(path: &Path) -> bool {
     unrotated(path).extension().is_some_and(|extension| extension == "failures")
 }
 
+fn is_state_file(path: &Path) -> bool {
+    let has_size = || path.metadata().is_ok_and(|metadata| [0, STATE_SIZE as u64].contains(&metadata.len()));
+    path.extension().is_some_and(|extension| extension == "state") && has_size()
+}
+
 /// Returns whether each journal has a failure journal. Only daemons that watch all requests of a connection write one.
 pub(super) fn has_failure_journals(paths: &[PathBuf]) -> bool {
-    paths.iter().all(|path| is_failure_journal(path) || failure_journal(&unrotated(path)).is_file())
+    paths
+        .iter()
+        .all(|path| is_failure_journal(path) || is_state_file(path) || failure_journal(&unrotated(path)).is_file())
 }
 
 /// Returns a gap for each journal without a line, as after a failed copy. A failure journal may be empty, and so may
@@ -96,7 +126,10 @@ pub(crate) fn find_empty_journals(paths: &[PathBuf]) -> impl Iterator<Item = Gap
     };
     let is_empty = move |path: &Path| {
         let set = [unrotated(path), predecessor(path)];
-        !is_failure_journal(path) && is_blank(path) && set.iter().all(|file| !file.exists() || is_blank(file))
+        !is_failure_journal(path)
+            && !is_state_file(path)
+            && is_blank(path)
+            && set.iter().all(|file| !file.exists() || is_blank(file))
     };
     // The copy of a pipe has a name that the user does not know, so the gap also has its position.
     (1..).zip(paths).filter(move |(_, path)| is_empty(path)).map(|(number, path)| {

@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use tracer_api::{GatewayVisit, PublicCode, Record};
 use tracer_engine::record::FlowOutcome;
+use tracer_recording::lines::SeenLines;
 
 /// The number of lines that may wait for the reports of other nodes. If there are more, the merger returns the earliest
 /// lines immediately.
@@ -31,6 +32,8 @@ pub(super) struct ReportMerger {
     returned: HashSet<String>,
     /// The handshakes in `returned`, in the order in which they were added.
     returned_order: VecDeque<String>,
+    /// The handshakes of the flows in the folded records of clients' nodes.
+    folded: SeenLines,
     arrival_count: u64,
     /// `arrival_count` at the last call of `end_round`.
     round_start: u64,
@@ -40,6 +43,10 @@ impl ReportMerger {
     pub(super) fn add(&mut self, line: SourceLine) {
         self.arrival_count += 1;
         let key = (sort_time(&line), self.arrival_count);
+        let of_source = line.record().filter(|record| record.reporter == "source" && !self.keeps_both);
+        for handshake in of_source.into_iter().flat_map(Record::folded_flows).filter_map(|flow| flow.handshake) {
+            self.folded.insert(handshake.as_bytes());
+        }
         let Some(handshake) = line.record().and_then(shared_handshake).filter(|_| !self.keeps_both).map(str::to_owned)
         else {
             self.waiting.insert(key, line);
@@ -95,16 +102,34 @@ impl ReportMerger {
             self.waiting.keys().filter(|(_, arrival)| *arrival <= self.round_start).copied().collect();
         self.round_start = self.arrival_count;
         let lines: Vec<SourceLine> = due.iter().filter_map(|key| self.waiting.remove(key)).collect();
-        lines.into_iter().map(|line| self.mark_returned(line)).collect()
+        lines.into_iter().filter_map(|line| self.mark_returned(line)).collect()
     }
 
     /// Returns the earliest line without waiting for other reports.
     pub(super) fn pop_first(&mut self) -> Option<SourceLine> {
-        let (_, line) = self.waiting.pop_first()?;
-        Some(self.mark_returned(line))
+        loop {
+            let (_, line) = self.waiting.pop_first()?;
+            if let Some(line) = self.mark_returned(line) {
+                return Some(line);
+            }
+        }
     }
 
-    fn mark_returned(&mut self, line: SourceLine) -> SourceLine {
+    /// Returns the line without the healthy flows that the client's node reports too, if one of the reports is folded.
+    fn remove_folded_copies(&self, mut line: SourceLine) -> Option<SourceLine> {
+        let Some(record) = line.record().filter(|record| record.reporter != "source" && !self.keeps_both) else {
+            return Some(line);
+        };
+        let is_folded = |handshake: &str| self.folded.contains(handshake.as_bytes());
+        if record.class != "rejected" && shared_handshake(record).is_some_and(is_folded) {
+            return None;
+        }
+        let is_known =
+            |own: &str| is_folded(own) || self.returned.contains(own) || self.waiting_by_handshake.contains_key(own);
+        line.retain_folded(|flow| !flow.handshake.is_some_and(is_known)).then_some(line)
+    }
+
+    fn mark_returned(&mut self, line: SourceLine) -> Option<SourceLine> {
         let handshake = line.record().and_then(shared_handshake);
         if let Some((handshake, _)) = handshake.and_then(|known| self.waiting_by_handshake.remove_entry(known)) {
             if self.returned_order.len() == MAX_RETURNED
@@ -115,7 +140,7 @@ impl ReportMerger {
             self.returned.insert(handshake.clone());
             self.returned_order.push_back(handshake);
         }
-        line
+        self.remove_folded_copies(line)
     }
 }
 
@@ -238,7 +263,7 @@ mod tests {
         merger.add(report("caller", 1, "source", "a", "null"));
         let mut many = report("many", 2, "destination", "a", "null");
         if let Ok(Line::Record(record)) = &mut many.parsed {
-            record.repeated = Some(RepeatedFlows { count: 4711, since: record.time, various: Vec::new() });
+            record.repeated = Some(RepeatedFlows { count: 4711, since: record.time, various: Vec::new(), each: None });
         }
         merger.add(many);
         assert_eq!(ids(std::iter::from_fn(|| merger.pop_first())), ["caller", "many"]);

@@ -22,7 +22,8 @@ impl OpenReports {
     /// Settles the other reports of a record's connection, if the record has a verdict and no problem.
     pub(crate) fn settle(&mut self, record: &Record) {
         let is_healthy = !record.has_problem() && record.class != Class::Undetermined.code();
-        if let Some(handshake) = record.handshake.as_deref().filter(|_| is_healthy) {
+        let folded = record.folded_flows().filter_map(|flow| flow.handshake);
+        for handshake in folded.chain(record.handshake.as_deref()).filter(|_| is_healthy) {
             self.open.remove(handshake);
             self.settled.insert(handshake.as_bytes());
         }

@@ -1,6 +1,7 @@
 //! What a source shows about itself while it is read, and the gaps that follow from that (`docs/records.md#gaps`).
 
 use super::daemon_history::{DaemonHistory, check_state, check_window};
+use super::outages::{Outages, leave_out};
 use super::peers::RemotePeers;
 use super::time_spans::{TimeQuestion, TimeRange, TimeSpans, run_of};
 use super::{RecordSource, SourceLine, StreamEnd, find_empty_journals, has_failure_journals};
@@ -10,7 +11,7 @@ use serde::Deserialize;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use tracer_api::{Coverage, Gap, InvalidLine, Line, Loss, Status};
+use tracer_api::{Coverage, Gap, InvalidLine, Line, Loss, Outage, OutageCause, Status};
 use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::Kind;
 use tracer_istio::net::Name;
@@ -43,6 +44,7 @@ pub(crate) struct SourceState {
     pub(crate) peers: RemotePeers,
     /// The losses that can concern the time range.
     pub(crate) lost: Loss,
+    pub(crate) outages: Outages,
     pub(crate) invalid: u64,
     /// The number of lines in another version of the record format.
     pub(crate) other_version: u64,
@@ -77,6 +79,9 @@ impl SourceState {
                 if record.failure.is_some() {
                     self.thorough_nodes.insert(record.node.to_string());
                 }
+                if record.is_folded() {
+                    self.outages.add_folding_node(&record.node);
+                }
             }
             Ok(Line::Lost(loss)) if loss.is_zero() => {}
             Ok(Line::Lost(_)) => {
@@ -87,6 +92,21 @@ impl SourceState {
             Err(_) => {}
         }
         self.count_missing(line, range);
+    }
+
+    /// Adds a notice of loss if it names the time that lacks records. Returns whether it does.
+    pub(super) fn try_add_outage(&mut self, line: &[u8]) -> bool {
+        let Some(mut outage) = Outage::from_line(line) else { return false };
+        // The daemon watched until then, so a question about the end of a recording includes the outage.
+        if !matches!(outage.cause, OutageCause::Restart | OutageCause::Stopped) {
+            let end = self.spans.add_notice(&outage.node, outage.time);
+            // The daemon may have written records after its last state.
+            if matches!(outage.cause, OutageCause::Unfinished | OutageCause::Folding) {
+                outage.time = end;
+            }
+        }
+        self.outages.add(outage);
+        true
     }
 
     pub(crate) fn add_time(&mut self, node: &str, id: &str, time: Timestamp) {
@@ -103,6 +123,7 @@ impl SourceState {
                     self.blind_nodes.insert(record.node.clone());
                 }
             }
+            Ok(Line::Lost(_)) if self.try_add_outage(line.text.as_bytes()) => {}
             Ok(Line::Lost(Loss { events, records })) => {
                 let time = read_json(line.text.as_bytes()).map_or(since, |NoticeOrigin { time, .. }| time);
                 // A notice of lost records comes only with the next record that can be written, however late that is.
@@ -187,6 +208,13 @@ impl SourceState {
 
     /// Returns the part of `range` for which all nodes have all failures and rejected flows.
     pub(crate) fn covered(&self, source: &RecordSource, range: TimeRange) -> Option<TimeRange> {
+        let restarts = self.statuses.iter().flat_map(|status| &status.restarts);
+        let restarts = restarts.map(|restart| TimeRange { since: restart.since, until: restart.time });
+        leave_out(self.reach(source, range)?, self.outages.find_times(range).chain(restarts))
+    }
+
+    /// Returns the part of `range` that the records of all nodes reach.
+    fn reach(&self, source: &RecordSource, range: TimeRange) -> Option<TimeRange> {
         match source {
             RecordSource::Journal(_) | RecordSource::Tape(_) => self.spans.shared(range),
             RecordSource::Store(_) => Some(range),
@@ -216,6 +244,7 @@ impl SourceState {
         if !self.missing_nodes.is_empty() || self.find_lack(source).is_some() {
             found.push((false, Gap::new(GapKind::Window, "the time range lacks the records of a node")));
         }
+        found.extend(self.find_outages(question.range).map(|gap| (true, gap)));
         found.extend(self.tapes.iter().flat_map(|tape| check_tape(tape, question)));
         // The status of a daemon that is still blind has the details.
         let is_still_blind =
@@ -249,6 +278,22 @@ impl SourceState {
         all.into_iter().filter(|(number, ..)| *number > 0).map(|(_, kind, says)| Gap::new(kind, says))
     }
 
+    /// Returns a gap for each time in `range` whose records are missing. Each names its node, because each has its own
+    /// time.
+    pub(crate) fn find_outages(&self, range: TimeRange) -> impl Iterator<Item = Gap> {
+        let has_many = self.nodes().len() > 1;
+        self.outages.check(range).map(move |(node, gap)| {
+            if has_many { Gap { says: format!("{}: {}", list_nodes(&[node]), gap.says), ..gap } } else { gap }
+        })
+    }
+
+    /// Returns the gaps of the journals that may lack healthy flows, because these still wait in folds.
+    pub(crate) fn check_folds(&self, source: &RecordSource, question: &TimeQuestion) -> Vec<(bool, Gap)> {
+        let is_journal = matches!(source, RecordSource::Journal(_));
+        let found = self.outages.check_folds(&self.spans, question).into_iter().filter(|_| is_journal);
+        merge_nodes(found, self.spans.nodes().nth(1).is_some())
+    }
+
     fn check_daemons(&self, source: &RecordSource, question: &TimeQuestion) -> Vec<(bool, Gap)> {
         // The first text stands for all that are like it, so begin with the daemon whose failures begin latest.
         let mut statuses: Vec<&Status> = self.statuses.iter().collect();
@@ -269,7 +314,7 @@ impl SourceState {
     }
 
     fn check_recording(&self, source: &RecordSource, question: &TimeQuestion) -> Vec<(bool, Gap)> {
-        let mut found = Vec::new();
+        let mut found = self.check_folds(source, question);
         if let RecordSource::Journal(paths) = source
             && self.find_lack(source).is_none()
         {

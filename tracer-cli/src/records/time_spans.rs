@@ -88,15 +88,22 @@ impl TimeSpans {
         }
     }
 
-    /// Adds the time of a notice of loss, which has no id, to the run that began last before it.
-    pub(super) fn add_notice(&mut self, node: &str, time: Timestamp) {
+    /// Adds the time of a notice of loss, which has no id, to the run that began last before it. Returns the end of
+    /// that run.
+    pub(super) fn add_notice(&mut self, node: &str, time: Timestamp) -> Timestamp {
         let runs = self.nodes.get(node).into_iter().flatten().rev().take(16);
-        let run = runs.filter(|(_, span)| span.since <= time).map(|(run, _)| *run).next();
-        self.add(node, run.flatten(), TimeRange::at(time));
+        let found = runs.filter(|(_, span)| span.since <= time).map(|(run, span)| (*run, span.until)).next();
+        let (run, until) = found.unwrap_or((None, time));
+        self.add(node, run, TimeRange::at(time));
+        until.max(time)
     }
 
     pub(crate) fn nodes(&self) -> impl Iterator<Item = &str> {
         self.nodes.keys().map(String::as_str)
+    }
+
+    pub(super) fn of_node(&self, node: &str) -> Option<TimeRange> {
+        self.nodes.get(node)?.values().copied().reduce(TimeRange::join)
     }
 
     fn of_nodes(&self) -> impl Iterator<Item = TimeRange> {

@@ -31,6 +31,7 @@ use tracer_istio::net::Ktime;
 use tracer_objects::{ClusterChange, Relist};
 use tracer_recording::aggregate::{Emit, FlowAggregator};
 use tracer_recording::answers::{explain, locate_pods};
+use tracer_recording::fold::RecordFolder;
 use tracer_recording::inventory::SharedInventory;
 use tracer_recording::output::OutputRecord;
 use tracer_recording::tape::{TapeInput, TapeRecorder};
@@ -243,6 +244,8 @@ impl EngineThread {
             self.is_catching_up = true;
             self.catch_up.notify_one();
         }
+        // No input waits, so the engine is up to date.
+        self.sinks.report_progress(now);
         self.finish_step(now);
     }
 
@@ -274,6 +277,7 @@ impl EngineThread {
         engine.drain(&mut |record: Record| sinks.take(record));
         sinks.drain();
         sinks.flush(*latest);
+        sinks.finish_journal(*latest);
         if let Some(tape) = tape.take() {
             tape.finish();
         }
@@ -292,6 +296,7 @@ impl EngineThread {
         self.sinks.remember_clients(self.engine.index());
         self.sinks.status.set_unenforced_policies(self.engine.unenforced_policies());
         self.sinks.flush(now);
+        self.sinks.report_progress(self.latest);
         if let Some(tape) = &mut self.tape {
             tape.flush();
         }
@@ -421,7 +426,7 @@ impl RecordSinks {
     }
 
     fn next_tick(&self) -> Option<Ktime> {
-        self.aggregator.next_tick()
+        [self.aggregator.next_tick(), self.hub.next_fold()].into_iter().flatten().min()
     }
 
     /// Emits the aggregated records that are due. An aggregated record stands for many similar flows of one pod. The
@@ -429,6 +434,10 @@ impl RecordSinks {
     /// emits the same lines as the daemon.
     fn tick(&mut self, now: Ktime) {
         self.aggregate(|aggregator, emit| aggregator.tick(now, emit));
+        self.publish();
+        if let Some(journal) = &mut self.journal {
+            self.hub.emit_folds(|folder, out| folder.tick(now, out)).iter().for_each(|record| journal.push(record));
+        }
     }
 
     /// Emits all aggregated records.
@@ -452,17 +461,37 @@ impl RecordSinks {
         self.batch.push(OutputRecord::from_loss(at, loss, self.status.origin(), self.epoch));
     }
 
-    fn flush(&mut self, now: Ktime) {
-        // The hub comes first: `RecordHub::search` relies on a journal that is never ahead of the backlog.
-        self.hub.publish(&self.batch);
+    /// Lets the journal note what it would lack after a kill. The engine has read its inputs up to `now`.
+    fn report_progress(&mut self, now: Ktime) {
+        let Self { journal, aggregator, hub, epoch, .. } = self;
+        if let Some(journal) = journal {
+            journal.report_progress(now, *epoch, || (aggregator.waiting_since(), hub.folded_since()));
+        }
+    }
+
+    fn finish_journal(&mut self, now: Ktime) {
+        if let Some(journal) = self.journal.take() {
+            journal.finish(self.hub.emit_folds(RecordFolder::drain), self.epoch.at(now));
+        }
+    }
+
+    fn publish(&mut self) {
+        // The hub comes first: `RecordHub::search` relies on a journal that is never ahead of the hub.
+        let stored = self.hub.publish(&self.batch);
         if let Some(journal) = &mut self.journal {
-            self.batch.iter().for_each(|record| journal.push(record));
+            stored.iter().for_each(|record| journal.push(record));
         }
         if let Some(exporter) = &mut self.exporter {
             self.batch.iter().for_each(|record| exporter.push(record));
-            exporter.flush(now, self.status.origin(), self.epoch);
         }
         self.batch.clear();
+    }
+
+    fn flush(&mut self, now: Ktime) {
+        self.publish();
+        if let Some(exporter) = &mut self.exporter {
+            exporter.flush(now, self.status.origin(), self.epoch);
+        }
         self.metrics.tick(now);
         self.status.set_engine_active(now);
     }

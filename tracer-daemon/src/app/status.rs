@@ -365,6 +365,7 @@ impl DaemonStatus {
             journal_since: self.hub.journal().journal_since(),
             journal_error: self.journal.as_deref().and_then(JournalCounts::error),
             failures_since: Some(self.hub.failures_since()),
+            restarts: self.journal.as_deref().map(JournalCounts::restarts).unwrap_or_default(),
             kubernetes_events: self.with_state(|state| state.kubernetes_events.clone()),
             export: self.export.as_deref().map(ExportCounts::status),
             memory: MemoryUsage { rss_anon_bytes: usage.rss_anon, rss_bytes: usage.rss },

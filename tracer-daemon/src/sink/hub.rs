@@ -3,15 +3,22 @@
 //! Both use a limited amount of memory. The backlog keeps `BACKLOG` records. If a reader falls more than `LAG` records
 //! behind, it misses its oldest unread records. Failures and rejected flows are also kept in a second backlog, from
 //! which healthy traffic cannot evict them.
+//!
+//! The journal's folds are here too. The backlog and the readers get each flow at once, whereas a search returns the
+//! folds of the journal and those that are still open. One lock thus lets a reader see each flow exactly once.
 
 use super::journal::{JournalFiles, RecordSearch};
 use jiff::Timestamp;
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 use tokio::sync::broadcast::{self, Receiver, Sender};
 use tracer_api::{JsonLine, Loss, Origin, Refusal, SearchTexts};
 use tracer_engine::record::FlowRecord;
+use tracer_istio::net::Ktime;
 use tracer_recording::fair::{FairStore, RecordOwner};
+use tracer_recording::fold::RecordFolder;
 use tracer_recording::output::OutputRecord;
 use tracer_system::clock;
 
@@ -21,6 +28,8 @@ const BACKLOG: usize = 2048;
 const FAILURES: usize = 2048;
 /// The maximum number of records by which a reader may be behind.
 const LAG: usize = 2048;
+/// The approximate number of bytes in `JournalFolds::emitted`.
+const EMITTED_BYTES: u64 = 4 << 20;
 
 #[derive(Debug)]
 pub struct RecordHub {
@@ -38,6 +47,7 @@ pub struct RecordHub {
 struct HubState {
     backlog: RecentRecords,
     failures: RecentRecords,
+    folds: Option<JournalFolds>,
     /// `None` once the hub is closed.
     sender: Option<Sender<Arc<OutputRecord>>>,
 }
@@ -47,6 +57,14 @@ struct RecentRecords {
     records: FairStore<RecordOwner, Arc<OutputRecord>>,
     /// Time of the newest evicted record.
     evicted: Option<Timestamp>,
+}
+
+#[derive(Debug)]
+struct JournalFolds {
+    folder: RecordFolder,
+    /// The latest records for the journal, which may not have written them yet.
+    emitted: VecDeque<Arc<OutputRecord>>,
+    emitted_bytes: u64,
 }
 
 /// A guard that counts one reader in `RecordHub::readers` until the guard is dropped.
@@ -62,7 +80,7 @@ impl RecordHub {
     pub fn with_journal(origin: Arc<Origin>, journal: JournalFiles) -> Arc<Self> {
         let (sender, _) = broadcast::channel(LAG);
         let (backlog, failures) = (RecentRecords::new(BACKLOG), RecentRecords::new(FAILURES));
-        let state = Mutex::new(HubState { backlog, failures, sender: Some(sender) });
+        let state = Mutex::new(HubState { backlog, failures, folds: None, sender: Some(sender) });
         Arc::new(Self {
             state,
             origin,
@@ -81,7 +99,14 @@ impl RecordHub {
         &self.journal
     }
 
-    pub fn publish(&self, batch: &[Arc<OutputRecord>]) {
+    /// Makes `publish` fold healthy repeats for the journal, at this interval.
+    pub fn set_fold(&self, interval: Option<Duration>) {
+        let folder = interval.map(RecordFolder::new);
+        self.lock().folds = folder.map(|folder| JournalFolds { folder, emitted: VecDeque::new(), emitted_bytes: 0 });
+    }
+
+    /// Passes records to the backlog and the readers. Returns the records that the journal must now get.
+    pub fn publish(&self, batch: &[Arc<OutputRecord>]) -> Vec<Arc<OutputRecord>> {
         let mut state = self.lock();
         for record in batch {
             state.backlog.push(record);
@@ -93,6 +118,28 @@ impl RecordHub {
                 let _ = sender.send(Arc::clone(record));
             }
         }
+        match &mut state.folds {
+            Some(folds) => folds.emit(|folder, out| batch.iter().for_each(|record| folder.take(record, out))),
+            None => batch.to_vec(),
+        }
+    }
+
+    /// Lets `step` emit folds, and returns them for the journal.
+    pub fn emit_folds(
+        &self,
+        step: impl FnOnce(&mut RecordFolder, &mut Vec<Arc<OutputRecord>>),
+    ) -> Vec<Arc<OutputRecord>> {
+        self.lock().folds.as_mut().map(|folds| folds.emit(step)).unwrap_or_default()
+    }
+
+    /// Returns when the next fold is due.
+    pub fn next_fold(&self) -> Option<Ktime> {
+        self.lock().folds.as_ref()?.folder.next_tick()
+    }
+
+    /// Returns the time of the oldest flow that waits in a fold.
+    pub fn folded_since(&self) -> Option<Ktime> {
+        self.lock().folds.as_ref()?.folder.waiting_since()
     }
 
     /// Ends the stream of each reader after the last record.
@@ -147,16 +194,27 @@ impl RecordHub {
     /// Like `subscribe`, but begins a search for the records since a time, in the journals and in both backlogs. This
     /// method reads files, so it blocks.
     pub fn search(&self, since: Timestamp, texts: &SearchTexts) -> (RecordSearch, Option<Receiver<Arc<OutputRecord>>>) {
-        // The files are opened first, so the receiver gets none of their lines again. The records that still wait for
-        // the journal are in the backlog.
+        // The journal may write this notice at any time, so it is read before the files are opened.
+        let unwritten = self.journal.unwritten();
+        // The files are opened next, so the receiver gets none of their lines again. The records that still wait for
+        // the journal are in memory.
         let search = self.journal.search(since, texts);
+        let folds_apply = self.journal.journal_since().is_some();
         let state = self.lock();
-        // The files have the records of earlier daemons, possibly with other bytes than the copies in the backlog.
-        let records = state.backlog.records.iter().chain(state.failures.records.iter());
-        let records: Vec<_> = records.filter(|record| !record.is_from_journal()).cloned().collect();
+        let folds = state.folds.as_ref().filter(|_| folds_apply);
+        let mut records: Vec<_> = match folds {
+            Some(folds) => folds.emitted.iter().cloned().chain(folds.folder.copy_waiting()).collect(),
+            // The files have the records of earlier daemons, possibly with other bytes than the copies in the backlog.
+            None => state.backlog.records.iter().filter(|record| !record.is_from_journal()).cloned().collect(),
+        };
+        records.extend(state.failures.records.iter().cloned());
+        // The backlog makes up for what the journal has lost, as long as it has evicted none of that.
+        let complete_since = state.backlog.evicted.unwrap_or(self.origin.started);
+        let unwritten = unwritten.filter(|outage| folds.is_some() || outage.since <= complete_since);
         let receiver = state.sender.as_ref().map(Sender::subscribe);
         drop(state);
-        (search.with_backlog(records.iter().map(|record| record.line())), receiver)
+        let notice = unwritten.map(|outage| outage.to_line());
+        (search.with_backlog(records.iter().map(|record| record.line()).chain(&notice)), receiver)
     }
 
     /// Returns a notice that a reader has missed this many records, and adds the number to `self.skipped`. A notice of
@@ -184,6 +242,22 @@ impl RecentRecords {
     fn push(&mut self, record: &Arc<OutputRecord>) {
         let (_, evicted) = self.records.push(record.owner(), Arc::clone(record));
         self.evicted = self.evicted.max(evicted.map(|evicted| evicted.time()));
+    }
+}
+
+impl JournalFolds {
+    fn emit(&mut self, step: impl FnOnce(&mut RecordFolder, &mut Vec<Arc<OutputRecord>>)) -> Vec<Arc<OutputRecord>> {
+        let estimate_bytes = |record: &OutputRecord| 4096 + 64 * record.count_repeats().min(256);
+        let mut records = Vec::new();
+        step(&mut self.folder, &mut records);
+        self.emitted_bytes += records.iter().map(|record| estimate_bytes(record)).sum::<u64>();
+        self.emitted.extend(records.iter().cloned());
+        while self.emitted_bytes > EMITTED_BYTES
+            && let Some(oldest) = self.emitted.pop_front()
+        {
+            self.emitted_bytes -= estimate_bytes(&oldest);
+        }
+        records
     }
 }
 

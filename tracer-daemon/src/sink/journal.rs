@@ -1,28 +1,33 @@
 //! The journal: records as lines of JSON on stdout or in a file of bounded size.
 //!
 //! A separate thread writes the journal, so a slow or full disk never delays the engine. If records cannot be written,
-//! the journal later gets a notice that reports how many were lost. If a failed write leaves an incomplete line in a
-//! file, this line is removed. If the line cannot be removed, a newline separates it from the next record.
+//! the journal later gets a notice with their number and their time. Until then, the state file has that notice. If a
+//! failed write leaves an incomplete line in a file, this line is removed. If the line cannot be removed, a newline
+//! separates it from the next record.
 //!
 //! A journal in a regular file has a second journal beside it, the failure journal. This gets a copy of the failures
 //! and rejected flows, so healthy traffic cannot rotate them away. It has a queue and a thread of its own.
 
+mod queue;
 mod search;
+mod state;
 
+pub use queue::JournalQueue;
 pub use search::{JournalFiles, RecordSearch};
 
 use crate::config::JournalTarget;
 use jiff::{SignedDuration, Timestamp};
+use state::{JournalProgress, StateFile};
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
-use std::thread::{self, JoinHandle};
-use tracer_api::{JsonLine, LOSS_TEXT, Line, Loss};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+use tracer_api::{JsonLine, Line, Outage, OutageCause};
+use tracer_istio::net::Name;
 use tracer_recording::journal::{failure_journal, predecessor};
 use tracer_recording::output::OutputRecord;
 use tracer_system::{clock, private_file};
@@ -32,6 +37,9 @@ use tracing::{info, warn};
 /// journal's two files holds about 20,000 records, which is an hour at five records a second.
 const FAILURES_DIVISOR: u64 = 4;
 
+/// The time that a verdict can take beyond `--stall-deadline`, while the engine waits for a proxy, an answer or facts.
+const VERDICT_MARGIN: Duration = Duration::from_secs(25);
+
 /// An open journal.
 #[derive(Debug)]
 pub struct Journal {
@@ -39,8 +47,11 @@ pub struct Journal {
     target: JournalTarget,
     /// The number of lines that were lost since writes began to fail. `None` while writing works.
     failing: Option<u64>,
-    /// The losses that the next notice in the journal will report.
-    unreported: Loss,
+    /// The cause in this journal's notices of loss.
+    cause: OutageCause,
+    state: Option<StateFile>,
+    /// The longest time for which the engine keeps a connection or a failure without a record.
+    longest_verdict: Duration,
     counts: Arc<JournalCounts>,
     failures: Option<Box<Journal>>,
 }
@@ -54,11 +65,41 @@ pub struct JournalCounts {
     since: Mutex<Option<Timestamp>>,
     /// Why the journal could not be opened, or why its last write failed.
     error: Mutex<Option<String>>,
+    /// The losses that the next notice in the journal will report.
+    unwritten: Mutex<Option<Outage>>,
+    progress: Mutex<Option<JournalProgress>>,
+    restarts: OnceLock<Vec<Outage>>,
 }
 
 impl JournalCounts {
     pub fn error(&self) -> Option<String> {
         self.error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns the latest times in which no daemon ran.
+    pub fn restarts(&self) -> Vec<Outage> {
+        self.restarts.get().cloned().unwrap_or_default()
+    }
+
+    fn unwritten(&self) -> Option<Outage> {
+        self.unwritten.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn add_unwritten(&self, outage: Outage) {
+        match &mut *self.unwritten.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some(known) => known.join(&outage),
+            none => *none = Some(outage),
+        }
+    }
+
+    /// Subtracts the counts of a notice that was written. The queue may have added more meanwhile.
+    fn remove_unwritten(&self, written: &Outage) {
+        let mut unwritten = self.unwritten.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(Outage { lost, .. }) = &mut *unwritten {
+            lost.events -= written.lost.events;
+            lost.records -= written.lost.records;
+        }
+        unwritten.take_if(|rest| rest.lost.is_zero());
     }
 
     fn set_error(&self, error: Option<String>) {
@@ -118,8 +159,16 @@ impl Journal {
     }
 
     fn new(writer: JournalWriter, target: JournalTarget) -> Self {
-        let journal =
-            Self { writer, target, failing: None, unreported: Loss::default(), counts: Arc::default(), failures: None };
+        let journal = Self {
+            writer,
+            target,
+            failing: None,
+            cause: OutageCause::Unwritten,
+            state: None,
+            longest_verdict: VERDICT_MARGIN,
+            counts: Arc::default(),
+            failures: None,
+        };
         journal.update_since();
         journal
     }
@@ -130,7 +179,31 @@ impl Journal {
         let Some(path) = self.regular_path() else { return self };
         let failures = Self::open(JournalTarget::File(failure_journal(path)), size / FAILURES_DIVISOR)
             .inspect_err(|error| warn!("{error}; failures are kept only as long as all other records"));
-        Self { failures: failures.ok().map(Box::new), ..self }
+        let failures =
+            failures.ok().map(|failures| Box::new(Self { cause: OutageCause::FailuresUnwritten, ..failures }));
+        Self { failures, ..self }
+    }
+
+    /// Writes the notices that the previous daemon could not write, and takes over its state file. This daemon traces
+    /// from `now` on. Only a journal in a regular file has a state file.
+    pub fn resume(&mut self, node: &Name, now: Timestamp, stall_deadline: Duration) {
+        let Some((mut state, notices)) = self.regular_path().map(|path| StateFile::resume(path, node, now)) else {
+            return;
+        };
+        for notice in notices {
+            warn!("the journal {} lacks records of the previous daemon from {:.0} on", self.target, notice.since);
+            self.failures.iter_mut().for_each(|failures| failures.write_or_keep(&notice));
+            self.write_or_keep(&notice);
+        }
+        state.update(JournalProgress { time: now, held_since: Some(now), folded_since: None }, self.counts.unwritten());
+        self.counts.restarts.get_or_init(|| state.restarts.clone());
+        (self.state, self.longest_verdict) = (Some(state), stall_deadline.saturating_add(VERDICT_MARGIN));
+    }
+
+    fn write_or_keep(&mut self, notice: &Outage) {
+        if !matches!(self.write_some(&[notice.to_line()]), Ok((_, None))) {
+            self.counts.add_unwritten(Outage { cause: self.cause, ..notice.clone() });
+        }
     }
 
     /// Returns the files of this journal and of its failure journal, as far as they can be searched.
@@ -166,14 +239,24 @@ impl Journal {
 
     /// Writes as many lines of a batch as possible.
     pub fn write(&mut self, lines: &[JsonLine]) -> Result<(), StdoutClosed> {
+        self.write_and_count(lines, |_| ())
+    }
+
+    /// Writes records, and notes those that are lost for the next notice.
+    fn write_records(&mut self, records: &[Arc<OutputRecord>]) -> Result<(), StdoutClosed> {
+        let lines: Vec<_> = records.iter().map(|record| JsonLine::clone(record.line())).collect();
+        let (counts, cause) = (self.counts(), self.cause);
+        self.write_and_count(&lines, |lost| counts.add_unwritten(records[lost].to_outage(cause)))
+    }
+
+    /// Passes the position of each lost line to `on_loss`.
+    fn write_and_count(&mut self, lines: &[JsonLine], on_loss: impl FnMut(usize)) -> Result<(), StdoutClosed> {
         if lines.is_empty() {
             return Ok(());
         }
         let (written, error) = self.write_some(lines)?;
         let lost = (lines.len() - written) as u64;
-        for line in &lines[written..] {
-            self.add_unreported(line);
-        }
+        (written..lines.len()).for_each(on_loss);
         self.counts.written.fetch_add(written as u64, Ordering::Relaxed);
         self.counts.lost.fetch_add(lost, Ordering::Relaxed);
         self.log_failure(lost, error);
@@ -203,25 +286,12 @@ impl Journal {
         })
     }
 
-    /// Counts a lost line in `self.unreported`. A record counts as one lost record. If the line is itself a notice of a
-    /// loss, the numbers in that notice are added instead, so that the next notice includes them.
-    fn add_unreported(&mut self, line: &JsonLine) {
-        let notice = line.contains(LOSS_TEXT).then(|| tracer_api::read_line(line));
-        let Loss { events, records } = match notice {
-            Some(Ok(Line::Lost(loss))) => loss,
-            _ => Loss { events: 0, records: 1 },
-        };
-        self.unreported.events += events;
-        self.unreported.records += records;
-    }
-
-    /// If earlier writes failed, writes a notice of the loss before the record `next`.
-    fn write_gap(&mut self, next: &OutputRecord) -> Result<(), StdoutClosed> {
-        if self.unreported != Loss::default() {
-            let gap = next.gap_before(self.unreported);
-            if let (_, None) = self.write_some(&[JsonLine::clone(gap.line())])? {
-                self.unreported = Loss::default();
-            }
+    /// If records were lost, tries to write their notice.
+    fn write_notice(&mut self) -> Result<(), StdoutClosed> {
+        if let Some(outage) = self.counts.unwritten()
+            && let (_, None) = self.write_some(&[outage.to_line()])?
+        {
+            self.counts.remove_unwritten(&outage);
         }
         Ok(())
     }
@@ -274,86 +344,6 @@ fn write_to_stdout(stdout: &mut io::Stdout, lines: &[JsonLine]) -> Result<(usize
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(StdoutClosed),
         Err(error) => Ok((0, Some(error))),
     }
-}
-
-/// The maximum number of records in `JournalQueue`. A busy node produces that many in a second. A full queue takes a
-/// few MB.
-const WAITING: usize = 4096;
-/// The maximum number of records that are written at once.
-const BATCH: usize = 512;
-
-/// The queue of records for the journal's thread. Adding a record never waits: if the queue is full, the record is
-/// lost, and the journal later gets a notice with the number of lost records.
-#[derive(Debug)]
-pub struct JournalQueue {
-    sender: SyncSender<Arc<OutputRecord>>,
-    counts: Arc<JournalCounts>,
-    /// The number of records that were lost since the last notice.
-    missing: u64,
-    failures: Option<Box<JournalQueue>>,
-}
-
-impl Journal {
-    /// Starts a thread that writes until the queue is dropped. The thread calls `on_closed` if the reader of stdout
-    /// closes the pipe. It ends after the thread of the failure journal.
-    pub fn start(mut self, on_closed: impl FnOnce() + Send + 'static) -> io::Result<(JournalQueue, JoinHandle<()>)> {
-        let failures = self.failures.take().map(|journal| journal.spawn("failures", |_| ())).transpose()?;
-        let (failures, failures_thread) = failures.unzip();
-        let (queue, thread) = self.spawn("journal", move |ended| {
-            if ended == Err(StdoutClosed) {
-                on_closed();
-            }
-            if let Some(Err(panic)) = failures_thread.map(JoinHandle::join) {
-                std::panic::resume_unwind(panic);
-            }
-        })?;
-        Ok((JournalQueue { failures: failures.map(Box::new), ..queue }, thread))
-    }
-
-    fn spawn(
-        self,
-        name: &str,
-        on_end: impl FnOnce(Result<(), StdoutClosed>) + Send + 'static,
-    ) -> io::Result<(JournalQueue, JoinHandle<()>)> {
-        let (sender, receiver) = sync_channel(WAITING);
-        let queue = JournalQueue { sender, counts: self.counts(), missing: 0, failures: None };
-        let thread =
-            thread::Builder::new().name(name.to_owned()).spawn(move || on_end(write_batches(self, &receiver)))?;
-        Ok((queue, thread))
-    }
-}
-
-impl JournalQueue {
-    pub fn push(&mut self, record: &Arc<OutputRecord>) {
-        if let Some(failures) = self.failures.as_mut().filter(|_| record.is_kept_apart()) {
-            failures.push(record);
-        }
-        if self.missing > 0
-            && self.sender.try_send(record.gap_before(Loss { events: 0, records: self.missing })).is_ok()
-        {
-            self.missing = 0;
-        }
-        match self.sender.try_send(Arc::clone(record)) {
-            // `Disconnected` means that the reader of stdout is gone. The daemon is about to stop.
-            Ok(()) | Err(TrySendError::Disconnected(_)) => {}
-            Err(TrySendError::Full(_)) => {
-                self.missing += 1;
-                self.counts.lost.fetch_add(1, Ordering::Relaxed);
-            }
-        }
-    }
-}
-
-fn write_batches(mut journal: Journal, receiver: &Receiver<Arc<OutputRecord>>) -> Result<(), StdoutClosed> {
-    let mut batch: Vec<JsonLine> = Vec::with_capacity(BATCH);
-    while let Ok(first) = receiver.recv() {
-        journal.write_gap(&first)?;
-        batch.push(JsonLine::clone(first.line()));
-        batch.extend(receiver.try_iter().take(BATCH - 1).map(|record| JsonLine::clone(record.line())));
-        journal.write(&batch)?;
-        batch.clear();
-    }
-    Ok(())
 }
 
 /// The maximum age of the records that the daemon reads back from the journal when it starts. By default,

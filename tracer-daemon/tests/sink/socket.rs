@@ -101,6 +101,7 @@ fn status() -> Status {
         journal_error: None,
         cgroup_problem: None,
         failures_since: None,
+        restarts: Vec::new(),
         kubernetes_events: None,
         export: None,
         memory: MemoryUsage::default(),

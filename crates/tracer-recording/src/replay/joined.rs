@@ -22,6 +22,7 @@ pub struct JoinedReplay<R: BufRead> {
     /// The times of the first inputs of the tapes so far, by their node and the start time in their ids.
     beginnings: HashMap<(String, Timestamp), Vec<Option<Ktime>>>,
     seen: SeenLines,
+    folds: bool,
 }
 
 #[derive(Debug)]
@@ -60,13 +61,20 @@ impl<R: BufRead> JoinedReplay<R> {
     /// Creates a replay from the name and the first tape of each file.
     pub fn new(files: impl IntoIterator<Item = (String, TapeReader<R>)>) -> Self {
         let waiting = files.into_iter().collect();
-        Self { waiting, playing: None, beginnings: HashMap::new(), seen: SeenLines::default() }
+        Self { waiting, playing: None, beginnings: HashMap::new(), seen: SeenLines::default(), folds: false }
+    }
+
+    /// Folds healthy repeats as each daemon did for its journal.
+    #[must_use]
+    pub fn with_folds(self) -> Self {
+        Self { folds: true, ..self }
     }
 
     fn start_next(&mut self) -> Option<PlayingTape<R>> {
         let (file, reader) = self.waiting.pop_front()?;
         let header = reader.header().clone();
-        let mut replay = Box::new(Replay::new(&header, reader));
+        let replay = Replay::new(&header, reader);
+        let mut replay = Box::new(if self.folds { replay.with_folds(&header) } else { replay });
         let damage = replay.play_first_input().err();
         let started = header.started.unwrap_or(header.boot);
         let known = self.beginnings.entry((header.node, started)).or_default();

@@ -31,6 +31,7 @@ fn header() -> TapeHeader {
             ..EngineConfig::default()
         },
         on_demand: false,
+        fold: Some(Duration::from_millis(1500)),
     }
 }
 

@@ -83,6 +83,7 @@ spec:
         - --socket=/run/mesh-tracer/flows.sock
         - --journal=/var/log/mesh-tracer/flows.jsonl
         - --journal-size=256MiB
+        - --journal-fold=5m
         - --inventory=/var/log/mesh-tracer/connections.zst
         - --conntrack-stats=/host/net-stat/nf_conntrack
         - --cgroup=/host/cgroup

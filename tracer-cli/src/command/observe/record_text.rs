@@ -159,7 +159,7 @@ fn write_wide_block(record: &Record, out: &mut String) -> fmt::Result {
             writeln!(out, "  maybe  {} {}{cause}", candidate.class, candidate.reason)?;
         }
     }
-    if let Some(RepeatedFlows { count, since, various }) = &record.repeated {
+    if let Some(RepeatedFlows { count, since, various, each: _ }) = &record.repeated {
         let various =
             if various.is_empty() { String::new() } else { format!("; they differ in: {}", various.join(", ")) };
         let noun = if record.is_failure() { "requests" } else { "flows" };

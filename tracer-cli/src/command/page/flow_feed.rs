@@ -149,7 +149,7 @@ impl FlowFeed {
             let (mut chunk, mut end) = (String::new(), None);
             while let Some(item) = next.take() {
                 match item {
-                    Ok(StreamItem::Line(line)) => self.add_line(&line, &mut chunk),
+                    Ok(StreamItem::Line(line)) => self.add_line(line, &mut chunk),
                     Ok(StreamItem::Status(_)) => {}
                     Ok(StreamItem::BacklogEnd) => self.awaits[0] = false,
                     Ok(StreamItem::End(own)) => {
@@ -171,12 +171,15 @@ impl FlowFeed {
         }
     }
 
-    fn add_line(&mut self, line: &SourceLine, chunk: &mut String) {
+    fn add_line(&mut self, mut line: SourceLine, chunk: &mut String) {
         let range = self.question.range;
-        self.state.add_line(line, range);
+        self.state.add_line(&line, range);
+        if let Ok(Line::Record(record)) = &line.parsed {
+            self.open.settle(record);
+        }
+        line.retain_folded(|flow| range.contains(flow.time));
         if let Ok(Line::Record(record)) = &line.parsed {
             self.state.peers.add_record(record, range, |_| true);
-            self.open.settle(record);
             if !range.contains(record.time) {
                 return;
             }

@@ -5,6 +5,7 @@
 //! have the id of their flow, but each of them counts on its own.
 
 use super::call::{FlowOrder, NO_SUCCESS, ObservedCall, hash, shows_success};
+use super::folds::{FoldedCall, SubjectFolds, UnfoldedFlow};
 use super::gateways::SeenGateways;
 use super::problems::{FlowCount, group_problems};
 use super::reconcile::reconcile;
@@ -48,6 +49,7 @@ pub(super) struct SubjectFlows {
     /// The data from the newest record of each flow. The key is a hash of the flow's id, because the id itself would
     /// take more memory.
     flows: HashMap<u64, LatestReport>,
+    folds: SubjectFolds,
     /// The failures and the related records, by a hash of their id, their time and their series.
     failures: HashMap<u64, Report>,
     /// The hashes of the ids of the flows that had a failed request.
@@ -127,7 +129,12 @@ impl SearchResult {
         let names = RecordNames::from(&**record);
         // A record for many flows has the time of the last one.
         let first = record.repeated.as_ref().map_or(record.time, |repeated| repeated.since.min(record.time));
-        if !(range.contains(record.time) || record.has_problem() && range.contains(first)) {
+        let in_range = if record.is_folded() {
+            record.folded_flows().filter(|flow| range.contains(flow.time)).count() as u64
+        } else {
+            u64::from(range.contains(record.time) || record.has_problem() && range.contains(first))
+        };
+        if in_range == 0 {
             return;
         }
         let has_leg = |kind: &str| record.legs.iter().any(|leg| leg.kind == kind);
@@ -135,9 +142,10 @@ impl SearchResult {
             if self.gaps.add(record) {
                 return;
             }
-            self.flows.add(subject, record);
+            self.flows.add(subject, record, range);
+            let range = if record.is_folded() { TimeRange::ALL } else { range };
             self.state.peers.add_record(record, range, |server| server.is_none_or(|own| subject.includes(own)));
-            self.flow_losses += u64::from(record.events_lost > 0);
+            self.flow_losses += if record.events_lost > 0 { in_range } else { 0 };
             self.unread_lookups.add_record(record);
             let assumed = record.evidence.iter().filter(|line| line.kind == "assumed");
             let room = MAX_ASSUMPTIONS.saturating_sub(self.assumptions.len());
@@ -157,12 +165,19 @@ impl SearchResult {
     }
 }
 
+fn has_worked(record: &Record) -> bool {
+    !record.has_problem()
+        && record.class != "undetermined"
+        && shows_success(&record.basis, record.bytes_received, record.gateway.as_deref())
+        && record.evidence.iter().all(|line| line.kind != NO_SUCCESS)
+}
+
 fn may_be_rejected(record: &Record) -> bool {
     record.class == "rejected" || record.has_problem() && record.candidates.iter().any(|own| own.class == "rejected")
 }
 
 impl SubjectFlows {
-    fn add(&mut self, subject: &Subject, record: &Record) {
+    fn add(&mut self, subject: &Subject, record: &Record, range: TimeRange) {
         if !self.add_names(subject, &record.into(), &record.node) {
             return;
         }
@@ -173,6 +188,11 @@ impl SubjectFlows {
                 time: record.time,
                 order: FlowOrder::of(&record.id),
             }));
+        }
+        if record.is_folded() {
+            let (route, is_application) = (self.add_route(record), record.traffic == "app");
+            let common = FoldedCall { call: record.into(), has_worked: has_worked(record), is_application, route };
+            return self.folds.add(record, common, |time| range.contains(time));
         }
         let flow = hash(&*record.id);
         if record.is_failure() {
@@ -192,15 +212,11 @@ impl SubjectFlows {
         let route = self.add_route(record);
         let problem = is_problem.then(|| self.table.add(record, kind, route));
         let is_application = record.traffic == "app";
-        let has_worked = !is_problem
-            && record.class != "undetermined"
-            && shows_success(&record.basis, record.bytes_received, record.gateway.as_deref())
-            && record.evidence.iter().all(|line| line.kind != NO_SUCCESS);
         // If the flows of a record differ, its time may be that of another call than the one it describes.
         let is_anonymous = |field: &Code| field == "client" && record.gateway.is_some() && record.client.pod.is_none();
         let is_one_call = record.repeated.as_ref().is_none_or(|repeated| repeated.various.iter().all(is_anonymous));
         let (time, order) = (record.time, FlowOrder::of(&record.id));
-        let success = (has_worked && is_one_call).then(|| Success { call: record.into(), time, order });
+        let success = (has_worked(record) && is_one_call).then(|| Success { call: record.into(), time, order });
         let handshake = shared_handshake(record).map(|handshake| (hash(handshake), record.reporter == "source"));
         self.flows.insert(flow, LatestReport { time, is_application, problem, success, route, repeated, handshake });
     }
@@ -209,9 +225,30 @@ impl SubjectFlows {
         self.routes.add(record.into(), &record.into(), (&record.class, record.reason.as_deref()), is_http(record))
     }
 
+    /// Moves a flow out of its fold if its connection also has a record of its own, so that the two can be merged.
+    fn unfold_shared_flows(&mut self) {
+        if self.folds.is_empty() {
+            return;
+        }
+        let handshakes = self.flows.values().filter_map(|flow| Some(flow.handshake?.0)).collect();
+        for UnfoldedFlow { id, common, success, handshake } in self.folds.unfold(&handshakes) {
+            let FoldedCall { call, has_worked, is_application, route } = common;
+            self.flows.entry(id).or_insert(LatestReport {
+                time: success.time,
+                is_application,
+                problem: None,
+                success: has_worked.then_some(success),
+                route,
+                repeated: None,
+                handshake: handshake.map(|handshake| (handshake, call.by_source)),
+            });
+        }
+    }
+
     /// Keeps one of the two reports of each connection between nodes. A rejection gives way only to another one. The
     /// destination's report gets the route of the source's.
     pub(super) fn merge_reports(&mut self) {
+        self.unfold_shared_flows();
         // Nodes that share a kernel can report the same side of one connection. The first node's report counts.
         let series = &self.table.series;
         let find_side = |flow: &LatestReport| Some((flow.handshake?, &series[flow.problem?.series].key.node));
@@ -330,7 +367,8 @@ impl SubjectFlows {
             let counts = counts.iter().filter(|((is_application, _), _)| *is_application || !only_applications);
             counts.map(|(_, count)| count.total()).fold(0, u64::saturating_add)
         };
-        (sum(false), sum(true))
+        let (folded, folded_of_applications) = self.folds.count();
+        (sum(false).saturating_add(folded), sum(true).saturating_add(folded_of_applications))
     }
 
     pub(super) fn matches(&self) -> &NameMatches {
@@ -356,10 +394,10 @@ impl SubjectFlows {
         let mut reports = self.reconciled_reports();
         judge_tries(&self.table.series, &self.routes, watch, &mut reports);
         let healthy = self.flows.iter().filter(|(id, _)| !self.flows_with_failures.contains(id));
-        let successes = Successes::new(
-            &reports,
-            healthy.filter_map(|(_, flow)| flow.success).chain(self.other_successes.iter().copied()),
-        );
+        let routes = reports.iter().map(|report| report.call.route).collect();
+        let folded = self.folds.find_successes(&routes).filter(|flow| !self.flows_with_failures.contains(&flow.id));
+        let others = folded.map(|flow| flow.success).chain(self.other_successes.iter().copied());
+        let successes = Successes::new(&reports, healthy.filter_map(|(_, flow)| flow.success).chain(others));
         group_problems(&self.table.series, &self.routes, &reports, &successes, watch.now, is_in_series)
     }
 }

@@ -4,11 +4,17 @@ use super::flows::SearchResult;
 use super::subject::Subject;
 use crate::records::outline::{FlowOutline, RecordNames};
 use crate::records::{JournalIndex, SourceLine, SourceState, TimeRange};
+use jiff::Timestamp;
 use memchr::memmem::Finder;
 use std::ops::ControlFlow;
-use tracer_api::{Line, SearchTexts};
+use std::time::Duration;
+use tracer_api::{FOLDED_TEXT, Line, SearchTexts};
 use tracer_program::exit::CommandError;
+use tracer_recording::aggregate::LONGEST_DELAY;
 use tracer_recording::lines::SeenLines;
+
+/// The longest time between the flows of one fold. The last flow can come just after the fold is due.
+const LONGEST_FOLD: Duration = LONGEST_DELAY.saturating_add(Duration::from_mins(1));
 
 /// Selects lines by their time and by texts, without parsing them.
 struct LineFilter {
@@ -51,6 +57,17 @@ pub(super) fn search_journals(
         }
         ControlFlow::Continue(())
     })?;
+    // A fold has the time of its last flow, so a later one can list flows of the range.
+    let later =
+        TimeRange { since: range.until, until: range.until.checked_add(LONGEST_FOLD).unwrap_or(Timestamp::MAX) };
+    let mut texts = subject.search_texts();
+    texts.0.push(vec![FOLDED_TEXT.to_owned()]);
+    search_lines(journals, &texts, later, |line| {
+        if matches!(&line, Line::Record(record) if record.time > range.until && record.is_folded()) {
+            result.add_line(&SourceLine { text: String::new(), parsed: Ok(line) }, subject, range);
+        }
+        ControlFlow::Continue(())
+    });
     Ok(result)
 }
 

@@ -16,7 +16,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use tracer_api::{JsonLine, LOSS_TEXT, SearchTexts, split_time};
+use tracer_api::{JsonLine, LOSS_TEXT, Outage, SearchTexts, split_time};
 use tracer_recording::aggregate::LONGEST_DELAY;
 use tracer_recording::journal::predecessor;
 use tracer_recording::output::KEPT_APART_TEXTS;
@@ -104,6 +104,11 @@ impl JournalFiles {
     /// Returns the number of records that the failure journal lacks, or `None` if there is no failure journal.
     pub fn lost_failures(&self) -> Option<u64> {
         self.failures.as_ref().map(|(_, counts)| counts.lost.load(Relaxed))
+    }
+
+    /// Returns what the journal has lost without a notice so far.
+    pub fn unwritten(&self) -> Option<Outage> {
+        self.journal.as_ref().and_then(|(_, counts)| counts.unwritten())
     }
 
     /// Opens the files. The search ignores lines that are written afterwards.
@@ -286,7 +291,7 @@ pub(super) fn is_regular(path: &Path) -> bool {
 }
 
 /// Returns `None` if there is no regular file at this path. Opening a named pipe could block.
-fn open_regular(path: &Path) -> io::Result<Option<File>> {
+pub(super) fn open_regular(path: &Path) -> io::Result<Option<File>> {
     let opened = is_regular(path).then(|| private_file::open(path, private_file::MODE, OpenOptions::new().read(true)));
     match opened.transpose() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

@@ -197,6 +197,8 @@ function summarize(record, line) {
     count: isNotice ? 0 : record.repeated?.count ?? 1,
     // Both nodes of a connection report this value. It is null if the record may not stand for the other one.
     handshake: isFailure || record.repeated || record.revises ? null : record.handshake ?? null,
+    // The handshakes of the flows of a folded record.
+    folded: Array.isArray(record.repeated?.each?.handshakes) ? record.repeated.each.handshakes.filter(Boolean) : null,
     // The fields by which `why.js` matches the reports of two nodes. Only a record of failed requests needs them.
     match: record.failure ? matchFields(record) : null,
     servers: serverNames(record),

@@ -13,6 +13,7 @@ import { MAX_DISTANCE, hasProblem } from "./state.js";
  * @property {string} caller
  * @property {string} pair
  * @property {?string} handshake
+ * @property {?string[]} folded
  * @property {string[]} servers
  * @property {boolean} isHttp
  * @property {boolean} isFromSidecar
@@ -45,7 +46,7 @@ const PERIOD = 10000;
     of the same calls, it has one. `allFlows` also has the flows that the filter hides, which may explain the others.
     @param {Flow[]} flows @param {Flow[]} allFlows */
 export function countAll(flows, allFlows) {
-  const distinct = removeSecondReports(flows);
+  const distinct = removeSecondReports(removeFoldedCopies(flows));
   const { failed, hidden } = judgeTries(distinct.filter(hasProblem), allFlows);
   const problems = [...groupByCause(failed, allFlows, false), ...groupByCause(hidden, allFlows, true)];
   const counted = distinct.filter((flow) => !flow.isFailure && flow.class !== "rejected");
@@ -100,6 +101,21 @@ function judgeTries(flows, allFlows) {
     (isHidden ? judged.hidden : judged.failed).push(flow);
   }
   return judged;
+}
+
+/** Counts a healthy connection between nodes once if one of its two reports is folded: the source's report counts.
+    @param {Flow[]} flows @returns {Flow[]} */
+function removeFoldedCopies(flows) {
+  if (!flows.some((flow) => flow.folded)) return flows;
+  const sources = flows.filter((flow) => flow.reporter === "source");
+  const folded = new Set(sources.flatMap((flow) => flow.folded ?? []));
+  const single = new Set(sources.map((flow) => flow.handshake));
+  return flows.flatMap((flow) => {
+    if (flow.reporter === "source" || flow.class === "rejected") return [flow];
+    if (!flow.folded) return flow.handshake !== null && folded.has(flow.handshake) ? [] : [flow];
+    const count = flow.count - flow.folded.filter((handshake) => folded.has(handshake) || single.has(handshake)).length;
+    return count > 0 ? [{ ...flow, count }] : [];
+  });
 }
 
 /** Keeps one of the two reports that joined recordings have of a connection between nodes: a rejection, or else one with
