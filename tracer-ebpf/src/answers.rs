@@ -18,7 +18,7 @@ use crate::ring::{self, EventContext};
 
 /// A segment with new payload, and its socket.
 pub struct Payload<'a> {
-    pub ctx: &'a SkBuffContext,
+    pub ctx: SkBuffContext,
     pub socket: &'a mut TrackedSocket,
     pub segment: PayloadSpan,
     pub direction: u32,
@@ -104,7 +104,7 @@ impl Payload<'_> {
     /// Reads up to 16 bytes that begin `at` bytes into the payload. A position just below 0 is in the TCP header.
     #[inline(always)]
     pub fn read(&self, at: u32, length: u32) -> Option<[u64; 2]> {
-        read_words(self.ctx, self.segment.offset.wrapping_add(at), length)
+        read_words(&self.ctx, self.segment.offset.wrapping_add(at), length)
     }
 
     #[inline(always)]
@@ -164,7 +164,7 @@ impl Payload<'_> {
             unsafe {
                 context.write_header(&raw mut (*record).event.header, kind::ANSWER);
                 (&raw mut (*record).event.body).write(body);
-                let length = bytes.copy::<N>(self.ctx, (&raw mut (*record).bytes).cast());
+                let length = bytes.copy::<N>(&self.ctx, (&raw mut (*record).bytes).cast());
                 (*record).event.body.length = length.unwrap_or(0);
                 length.is_some() || bytes.length == 0
             }

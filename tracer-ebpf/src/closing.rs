@@ -92,20 +92,18 @@ fn read_close_flags(socket: &TrackedSocket, sk: Sock, tcp: TcpSock, from: i32) -
 
 #[inline(always)]
 fn is_wanted(socket: &mut TrackedSocket, flags: u32) -> bool {
-    socket.is_quiet == 0 || may_have_failed(socket, flags) != 0 && budget::admit(socket, shed::OTHER_FAILURES)
+    socket.is_quiet == 0 || may_have_failed(socket, flags) && budget::admit(socket, shed::OTHER_FAILURES)
 }
 
 /// Returns whether the engine could find a failure in this close. That is a cheap and generous form of its own rules.
-#[unsafe(no_mangle)]
-#[inline(never)]
-extern "C" fn may_have_failed(socket: *mut TrackedSocket, flags: u32) -> u32 {
-    let Some(socket) = argument(socket) else { return 0 };
+#[inline(always)]
+fn may_have_failed(socket: &TrackedSocket, flags: u32) -> bool {
     let dialogue = &socket.dialogue;
     let is_unanswered = dialogue.speaker != RECEIVED as u8 + 1 && flags & FIRST_FIN_RECEIVED != 0;
     let is_ended_by_server = socket.from_listener == 0 && (flags & RESET_RECEIVED != 0 || is_unanswered);
     let is_unfinished = dialogue.answer_part != answer_part::NONE || open_requests(dialogue) != 0;
     let is_astray = dialogue.crossing | dialogue.ports_changed != 0;
-    u32::from(flags & TIMED_OUT != 0 || is_ended_by_server || is_unfinished || is_astray)
+    flags & TIMED_OUT != 0 || is_ended_by_server || is_unfinished || is_astray
 }
 
 /// Returns false if the ring is full.

@@ -43,24 +43,58 @@ pub fn follow_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: 
         }
         return;
     }
-    socket.reader.expected[index] = end;
-    socket.reader.bytes[index] += u64::from(if is_first { segment.length } else { end.wrapping_sub(expected) });
-    if socket.dialogue.protocol == protocol::TLS && !is_first && is_tls_alert(segment.length) {
-        return;
+    let new_bytes = if is_first { segment.length } else { end.wrapping_sub(expected) };
+    let Some(begins_turn) = note_payload(socket, segment.payload(), direction, (new_bytes, is_first)) else { return };
+    if begins_turn && socket.dialogue.protocol == protocol::UNKNOWN {
+        detect_protocol(ctx, socket, segment, direction);
     }
-    let now = coarse_ticks();
-    let begins_turn = note_turn(&mut socket.dialogue, segment.length, direction, now);
-    let is_in_order = is_first || segment.sequence == expected;
+    if socket.dialogue.protocol >= protocol::HTTP1 {
+        let is_in_order = is_first || segment.sequence == expected;
+        let flags = u32::from(is_in_order) * IN_ORDER + u32::from(is_first) * FIRST;
+        call_http(ctx, socket, segment.payload(), direction, flags + u32::from(begins_turn) * BEGINS_TURN);
+    }
+}
+
+/// Same as `follow_payload`, for a segment that is in order and not the first one, and whose protocol is known.
+#[inline(always)]
+pub fn follow_next_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: PayloadSpan, direction: u32) {
+    let Some(begins_turn) = note_payload(socket, segment, direction, (segment.length, false)) else { return };
+    let (protocol, now) = (socket.dialogue.protocol, socket.dialogue.spoke_at);
+    let mut payload = Payload { ctx: SkBuffContext::new(ctx.skb.skb), socket, segment, direction, now, begins_turn };
+    if protocol > protocol::HTTP1 || protocol == protocol::HTTP1 && !http1::follow_usual(&mut payload, true) {
+        call_http(
+            ctx,
+            payload.socket,
+            segment,
+            direction,
+            IS_UNUSUAL + IN_ORDER + u32::from(begins_turn) * BEGINS_TURN,
+        );
+    }
+}
+
+/// Notes new payload, and returns whether it begins a turn. Returns `None` if it is no part of a turn.
+#[inline(always)]
+fn note_payload(
+    socket: &mut TrackedSocket,
+    segment: PayloadSpan,
+    direction: u32,
+    (new_bytes, is_first): (u32, bool),
+) -> Option<bool> {
+    let index = (direction & 1) as usize;
+    socket.reader.expected[index] = segment.sequence.wrapping_add(segment.length);
+    socket.reader.bytes[index] += u64::from(new_bytes);
+    if socket.dialogue.protocol == protocol::TLS && !is_first && is_tls_alert(segment.length) {
+        return None;
+    }
+    let begins_turn = note_turn(&mut socket.dialogue, segment.length, direction, coarse_ticks());
     if begins_turn {
         socket.reader.turn_start = segment.sequence;
-        if socket.dialogue.protocol == protocol::UNKNOWN {
-            detect_protocol(ctx, socket, segment, direction);
-        }
     }
-    if socket.dialogue.protocol < protocol::HTTP1 {
-        return;
-    }
-    let flags = u32::from(begins_turn) * BEGINS_TURN | u32::from(is_in_order) * IN_ORDER | u32::from(is_first) * FIRST;
+    Some(begins_turn)
+}
+
+#[inline(always)]
+fn call_http(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: PayloadSpan, direction: u32, flags: u32) {
     let place = u64::from(segment.offset) << 32 | u64::from(segment.length);
     let follow = if direction == SENT { follow_sent_http } else { follow_received_http };
     follow(ctx.skb.skb, socket, segment.sequence, place, flags);
@@ -69,6 +103,8 @@ pub fn follow_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: 
 const BEGINS_TURN: u32 = 1;
 const IN_ORDER: u32 = 2;
 const FIRST: u32 = 4;
+/// `http1::follow_usual` has had the segment already.
+const IS_UNUSUAL: u32 = 8;
 
 #[unsafe(no_mangle)]
 #[inline(never)]
@@ -79,8 +115,7 @@ extern "C" fn follow_sent_http(
     place: u64,
     flags: u32,
 ) -> u32 {
-    argument(socket)
-        .map_or(0, |socket| follow_http(&SkBuffContext::new(packet), socket, (sequence, place, flags), SENT))
+    argument(socket).map_or(0, |socket| follow_http(SkBuffContext::new(packet), socket, (sequence, place, flags), SENT))
 }
 
 #[unsafe(no_mangle)]
@@ -93,13 +128,13 @@ extern "C" fn follow_received_http(
     flags: u32,
 ) -> u32 {
     argument(socket)
-        .map_or(0, |socket| follow_http(&SkBuffContext::new(packet), socket, (sequence, place, flags), RECEIVED))
+        .map_or(0, |socket| follow_http(SkBuffContext::new(packet), socket, (sequence, place, flags), RECEIVED))
 }
 
 /// `place` has the payload's offset in its upper half, and its length in the lower one.
 #[inline(always)]
 fn follow_http(
-    ctx: &SkBuffContext,
+    ctx: SkBuffContext,
     socket: &mut TrackedSocket,
     (sequence, place, flags): (u32, u64, u32),
     direction: u32,
@@ -107,10 +142,10 @@ fn follow_http(
     let segment = PayloadSpan { sequence, offset: (place >> 32) as u32, length: place as u32 };
     let (now, protocol) = (socket.dialogue.spoke_at, socket.dialogue.protocol);
     let mut payload = Payload { ctx, socket, segment, direction, now, begins_turn: flags & BEGINS_TURN != 0 };
-    if protocol == protocol::HTTP1 {
-        http1::follow(&mut payload, flags & IN_ORDER != 0);
-    } else {
+    if protocol != protocol::HTTP1 {
         http2::follow(&mut payload, flags & IN_ORDER != 0, flags & FIRST != 0);
+    } else if flags & IS_UNUSUAL != 0 || !http1::follow_usual(&mut payload, flags & IN_ORDER != 0) {
+        http1::follow(&mut payload, flags & IN_ORDER != 0);
     }
     payload.socket.dialogue.answer_part.into()
 }
@@ -209,7 +244,7 @@ pub fn follow_fin(socket: &mut TrackedSocket, segment: TcpSegment, direction: u3
 /// change if conntrack forgets the connection (trap 24 in `docs/kernel.md`).
 #[inline(always)]
 pub fn follow_ports(dialogue: &mut Dialogue, segment: TcpSegment) {
-    let ports = u32::from(segment.source_port) << 16 | u32::from(segment.destination_port);
+    let ports = segment.ports();
     if dialogue.wire_ports == 0 {
         dialogue.wire_ports = ports;
     } else if dialogue.wire_ports != ports {

@@ -16,6 +16,7 @@ use aya_ebpf::macros::{cgroup_skb, map};
 use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray, ProgramArray, RingBuf};
 use aya_ebpf::programs::SkBuffContext;
 use aya_ebpf::{EbpfContext, Global};
+use tracer_common::direction::SENT;
 use tracer_common::dns::{
     DnsClient, DnsTry, NAME_BYTES, NameKey, NameState, PROXY_PORT, QUESTION_LIFETIME_NS, QuestionKey, SHORT_NAME_BYTES,
     budget, rcode, try_flags,
@@ -83,19 +84,28 @@ static DNS_RECEIVED: ProgramArray = ProgramArray::with_max_entries(1, 0);
 #[unsafe(no_mangle)]
 static JUMPS_TO_DNS: Global<u32> = Global::new(0);
 
-/// Does not return for a DNS message.
+/// Returns whether one of the two programs reads a packet with this source and destination port.
 #[inline(always)]
-pub fn pass_on_sent(ctx: &SkBuffContext) {
-    if JUMPS_TO_DNS.load() != 0 && Transport::parse(ctx).is_some_and(|ports| is_dns_port(ports.destination_port)) {
+pub fn has_ports(direction: u32, (source, destination): (u16, u16)) -> bool {
+    if direction == SENT { is_dns_port(destination) } else { is_dns_port(source) || is_server_port(destination) }
+}
+
+#[inline(always)]
+pub fn may_be_message(ctx: &SkBuffContext, direction: u32) -> bool {
+    Transport::parse(ctx).is_some_and(|ports| has_ports(direction, (ports.source_port, ports.destination_port)))
+}
+
+#[inline(always)]
+pub fn jump_to_sent(ctx: &SkBuffContext) {
+    if JUMPS_TO_DNS.load() != 0 {
         // SAFETY: both programs have the same type of context.
         unsafe { DNS_SENT.tail_call(ctx, 0) };
     }
 }
 
 #[inline(always)]
-pub fn pass_on_received(ctx: &SkBuffContext) {
-    let is_dns = |ports: Transport| is_dns_port(ports.source_port) || is_server_port(ports.destination_port);
-    if JUMPS_TO_DNS.load() != 0 && Transport::parse(ctx).is_some_and(is_dns) {
+pub fn jump_to_received(ctx: &SkBuffContext) {
+    if JUMPS_TO_DNS.load() != 0 {
         // SAFETY: as above.
         unsafe { DNS_RECEIVED.tail_call(ctx, 0) };
     }

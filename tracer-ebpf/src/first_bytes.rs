@@ -3,12 +3,16 @@
 //!
 //! Both programs let every packet pass. They also notice what other hooks miss: sockets whose opening was not reported
 //! (see the module `connection`), and SYNs that a full accept queue rejects (see the module `drops`).
+//!
+//! The kernel's own work on a packet empties the processor's caches, so each jump to distant code is slow. So a program has
+//! only the code for a usual later packet, and calls a function for all others.
 
 use aya_ebpf::EbpfContext;
-use aya_ebpf::bindings::bpf_sock;
+use aya_ebpf::bindings::{__sk_buff, bpf_sock};
 use aya_ebpf::helpers::generated::bpf_get_socket_cookie;
 use aya_ebpf::macros::cgroup_skb;
 use aya_ebpf::programs::SkBuffContext;
+use tracer_common::dialogue::protocol;
 use tracer_common::direction::{self, CONTINUED};
 use tracer_common::{FirstBytesBody, MAX_FIRST_BYTES, kind, tcp_flags};
 
@@ -37,24 +41,68 @@ const MEDIUM: usize = 640;
 
 #[cgroup_skb(egress)]
 pub fn first_bytes_sent(ctx: SkBuffContext) -> i32 {
-    if !is_idle() {
-        if let Some(segment) = TcpSegment::parse(&ctx) {
-            note_sent(&ctx, segment);
-        }
-        dns::pass_on_sent(&ctx);
+    if !is_idle() && !follow_usual(&ctx, direction::SENT) && follow_sent(ctx.skb.skb) != 0 {
+        dns::jump_to_sent(&ctx);
     }
     PASS
 }
 
 #[cgroup_skb(ingress)]
 pub fn first_bytes_received(ctx: SkBuffContext) -> i32 {
-    if !is_idle() {
-        if let Some(segment) = TcpSegment::parse(&ctx) {
-            note_received(&ctx, segment);
-        }
-        dns::pass_on_received(&ctx);
+    if !is_idle() && !follow_usual(&ctx, direction::RECEIVED) && follow_received(ctx.skb.skb) != 0 {
+        dns::jump_to_received(&ctx);
     }
     PASS
+}
+
+/// Handles an acknowledgement, or the next payload of a socket whose first bytes are reported. Returns false, and changes
+/// nothing, for any other packet.
+#[inline(always)]
+fn follow_usual(ctx: &SkBuffContext, direction: u32) -> bool {
+    let Some(segment) = TcpSegment::parse_linear(ctx) else { return false };
+    let is_control = segment.flags & (tcp_flags::SYN | tcp_flags::FIN | tcp_flags::RST) != 0;
+    if is_control || segment.length == 0 && (direction == direction::RECEIVED || socket_state(ctx) != ESTABLISHED) {
+        return !is_control;
+    }
+    if dns::has_ports(direction, (segment.source_port, segment.destination_port)) {
+        return false;
+    }
+    let Some(socket) = live_sockets::find_in_array(packet_cookie(ctx)) else { return false };
+    let (index, dialogue) = ((direction & 1) as usize, &socket.dialogue);
+    if socket.opened == 0 || direction == direction::SENT && dialogue.wire_ports != segment.ports() {
+        return false;
+    } else if segment.length == 0 {
+        return true;
+    }
+    let is_next = socket.payload_state[index] == PAYLOAD_DONE
+        && dialogue.first_turns[index] != 0
+        && dialogue.protocol != protocol::UNKNOWN
+        && socket.reader.expected[index] == segment.sequence;
+    if is_next {
+        dialogue::follow_next_payload(ctx, socket, segment.payload(), direction);
+    }
+    is_next
+}
+
+/// Returns 1 if the packet may be a DNS message.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn follow_sent(packet: *mut __sk_buff) -> u32 {
+    let ctx = &SkBuffContext::new(packet);
+    if let Some(segment) = TcpSegment::parse(ctx) {
+        note_sent(ctx, segment);
+    }
+    dns::may_be_message(ctx, direction::SENT).into()
+}
+
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn follow_received(packet: *mut __sk_buff) -> u32 {
+    let ctx = &SkBuffContext::new(packet);
+    if let Some(segment) = TcpSegment::parse(ctx) {
+        note_received(ctx, segment);
+    }
+    dns::may_be_message(ctx, direction::RECEIVED).into()
 }
 
 #[inline(always)]
@@ -120,8 +168,10 @@ fn note_syn(ctx: &SkBuffContext, segment: TcpSegment) {
     if let Some(socket) = live_sockets::find(packet_cookie(ctx)) {
         scope::note_sent_syn(segment.sequence, socket.is_quiet);
         socket.next_sequence[direction::SENT as usize] = segment.sequence;
-        if let Some(tcp) = tcp_socket(ctx).map(Sock::into_tcp) {
-            socket.info.local_port = tcp.local_port();
+        let sk = packet_socket(ctx);
+        if !sk.is_null() {
+            // SAFETY: the verifier rewrites this into a checked load.
+            socket.info.local_port = unsafe { (*sk).src_port } as u16;
         }
     }
 }

@@ -10,6 +10,7 @@ use tracer_common::dialogue::{AnswerBody, protocol};
 
 use crate::answers::{DONE, MORE, Payload, Step, open_requests, ticks_since};
 use crate::http1_head::{self, is_content_length, is_transfer_encoding, parse_status, spread};
+use crate::live_sockets::TrackedSocket;
 use crate::packet::PayloadSpan;
 use crate::waits;
 
@@ -34,29 +35,58 @@ pub fn is_method(start: u32) -> bool {
         || start == word(*b"CONN")
 }
 
+/// Handles a request, and a segment that has only the usual head of a success, a piece of a body, or both. Those need no
+/// loop. Returns false if `follow` must read the segment, or the rest of it.
+#[inline(always)]
+pub fn follow_usual(payload: &mut Payload<'_>, is_in_order: bool) -> bool {
+    if payload.is_from_client() {
+        note_request(payload, is_in_order);
+        return true;
+    }
+    let PayloadSpan { sequence, offset, length } = payload.segment;
+    let TrackedSocket { dialogue, reader, .. } = &*payload.socket;
+    if dialogue.answer_part == NONE {
+        let is_usual = reader.status_length | reader.is_ending | reader.has_head_request == 0;
+        if open_requests(dialogue) == 0 {
+            return true;
+        } else if !is_in_order || !is_usual || waits::is_long(ticks_since(reader.asked_at, payload.now)) {
+            return false;
+        }
+        let head = http1_head::read_success(payload.ctx.skb.skb, payload.socket, offset, length);
+        if head == 0 {
+            return false;
+        }
+        let emits_answers = payload.emits_answers();
+        let TrackedSocket { dialogue, reader, .. } = &mut *payload.socket;
+        (dialogue.answers, dialogue.has_answered) = (dialogue.answers.wrapping_add(1), 1);
+        reader.next_frame[0] = sequence.wrapping_add(head);
+        if !emits_answers || dialogue.answer_part == NONE {
+            (dialogue.answer_part, dialogue.body_left) = (NONE, 0);
+            return true;
+        }
+    }
+    let at = position(payload);
+    if payload.socket.dialogue.answer_part == BODY && at < length {
+        let (skipped, next) = skip_body(payload, at, BODY);
+        advance(payload, skipped);
+        payload.socket.dialogue.answer_part = next;
+    }
+    let is_done = position(payload) == length;
+    if is_done && payload.socket.dialogue.answer_part == STATUS {
+        payload.socket.dialogue.answer_part = NONE;
+    }
+    is_done
+}
+
+/// Reads a server's segment in steps.
 #[inline(always)]
 pub fn follow(payload: &mut Payload<'_>, is_in_order: bool) {
-    if payload.is_from_client() {
-        return note_request(payload, is_in_order);
-    }
     if payload.socket.dialogue.answer_part != NONE {
         skip_missed_bytes(payload);
     } else if !expect_status(payload, is_in_order) {
         return;
     }
-    // Most segments have a whole head, or a piece of a body, or both. They need no loop.
-    if payload.socket.dialogue.answer_part == STATUS && position(payload) == 0 {
-        read_usual_head(payload);
-    }
-    let (at, part) = (position(payload), payload.socket.dialogue.answer_part);
-    if part == BODY && at < payload.segment.length {
-        let (length, next) = skip_body(payload, at, BODY);
-        advance(payload, length);
-        payload.socket.dialogue.answer_part = next;
-    }
-    if payload.socket.dialogue.answer_part != NONE && position(payload) < payload.segment.length {
-        payload.repeat::<ResponsePart>();
-    }
+    payload.repeat::<ResponsePart>();
     if payload.socket.dialogue.answer_part == STATUS || position(payload) < payload.segment.length {
         payload.socket.dialogue.answer_part = NONE;
     }
@@ -130,29 +160,6 @@ fn position(payload: &Payload<'_>) -> u32 {
 #[inline(always)]
 fn advance(payload: &mut Payload<'_>, by: u32) {
     payload.socket.reader.next_frame[0] = payload.socket.reader.next_frame[0].wrapping_add(by);
-}
-
-/// Reads the head of a prompt success with a body, if this segment has all of it. `read_part` would do the same in many
-/// steps, and still does for any other response.
-#[inline(always)]
-fn read_usual_head(payload: &mut Payload<'_>) {
-    let reader = &payload.socket.reader;
-    let is_prompt = !waits::is_long(ticks_since(reader.asked_at, payload.now));
-    let is_usual = reader.status_length | reader.is_ending | reader.has_head_request == 0;
-    if !is_usual || !is_prompt || open_requests(&payload.socket.dialogue) == 0 {
-        return;
-    }
-    let PayloadSpan { offset, length, .. } = payload.segment;
-    let head = http1_head::read_success(payload.ctx.skb.skb, payload.socket, offset, length);
-    if head != 0 {
-        advance(payload, head);
-        let emits_answers = payload.emits_answers();
-        let dialogue = &mut payload.socket.dialogue;
-        (dialogue.answers, dialogue.has_answered) = (dialogue.answers.wrapping_add(1), 1);
-        if !emits_answers {
-            (dialogue.answer_part, dialogue.body_left) = (NONE, 0);
-        }
-    }
 }
 
 struct ResponsePart;

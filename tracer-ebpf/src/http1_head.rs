@@ -9,9 +9,8 @@ use tracer_common::dialogue::answer_part::{BODY, CHUNK_SIZE, NONE, STATUS};
 use crate::live_sockets::{TrackedSocket, argument};
 use crate::packet::PayloadSpan;
 
-/// A longer head, or one with more lines, is read in steps.
+/// A longer head, or one with more than about 12 lines, is left to the module `http1`.
 const MAX_HEAD: usize = 512;
-const MAX_STEPS: u32 = 24;
 const MAX_DIGITS: u32 = 10;
 
 const MORE: u32 = 0;
@@ -84,7 +83,16 @@ pub extern "C" fn read_success(packet: *mut __sk_buff, socket: *mut TrackedSocke
         }
         (&raw mut (*copy).length).write_volatile(length);
         (&raw mut (*copy).at).write_volatile(12);
-        if (0..MAX_STEPS).map(|_| read_head_line(copy)).find(|step| *step != MORE) != Some(END) {
+        if repeat(
+            #[inline(always)]
+            || {
+                repeat(
+                    #[inline(always)]
+                    || read_head_line(copy),
+                )
+            },
+        ) != END
+        {
             return 0;
         }
         let (part, left) = match (&raw const (*copy).length_at).read_volatile() {
@@ -119,15 +127,27 @@ unsafe fn read_at<const N: usize>(copy: *const HeadCopy, at: u32) -> [u64; N] {
     }
 }
 
+/// Takes up to four steps without a loop, which the verifier of Linux 6.1 may refuse, and without a call, which is slow.
+#[inline(always)]
+fn repeat(step: impl Fn() -> u32) -> u32 {
+    let mut last = step();
+    if last == MORE {
+        last = step();
+    }
+    if last == MORE {
+        last = step();
+    }
+    if last == MORE { step() } else { last }
+}
+
 /// Moves to the next line, or by 32 bytes, and notes the headers that frame the body. Returns `MORE`, `END` at the empty
 /// line, or `UNUSUAL`.
-#[unsafe(no_mangle)]
-#[inline(never)]
-extern "C" fn read_head_line(copy: *mut HeadCopy) -> u32 {
-    if copy.is_null() {
-        return UNUSUAL;
-    }
-    // SAFETY: the verifier has checked the pointer.
+///
+/// # Safety
+/// `copy` must be valid for reads and writes.
+#[inline(always)]
+unsafe fn read_head_line(copy: *mut HeadCopy) -> u32 {
+    // SAFETY: the caller's promise.
     unsafe {
         let start = (&raw const (*copy).at).read_volatile();
         let mut line = None;

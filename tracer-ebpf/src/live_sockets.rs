@@ -331,15 +331,20 @@ pub fn cookie_of(sk: Sock) -> u64 {
 }
 
 #[inline(always)]
-pub fn find(cookie: u64) -> Option<&'static mut TrackedSocket> {
+pub fn find_in_array(cookie: u64) -> Option<&'static mut TrackedSocket> {
+    let slot = slot(cookie)?;
     // SAFETY: memory of a map. Another program may write it at the same time, but a write to one field never changes
     // another field.
+    unsafe { ((&raw const (*slot).cookie).read_volatile() == cookie).then(|| &mut *slot) }
+}
+
+#[inline(always)]
+pub fn find(cookie: u64) -> Option<&'static mut TrackedSocket> {
+    if let Some(socket) = find_in_array(cookie) {
+        return Some(socket);
+    }
+    // SAFETY: as in `find_in_array`.
     unsafe {
-        if let Some(slot) = slot(cookie)
-            && (&raw const (*slot).cookie).read_volatile() == cookie
-        {
-            return slot.as_mut();
-        }
         let entry = if OVERFLOW_COUNT.read() == 0 { None } else { OVERFLOW.get_ptr_mut(cookie) }?;
         ((&raw const (*entry).cookie).read_volatile() == cookie).then(|| &mut *entry)
     }

@@ -5,11 +5,14 @@
 //! kernel memory.
 
 use core::ffi::c_void;
+use core::mem::MaybeUninit;
 
 use aya_ebpf::EbpfContext;
 use aya_ebpf::helpers::generated::bpf_skb_load_bytes;
 use aya_ebpf::programs::SkBuffContext;
 use tracer_common::{Event, FirstBytesBody};
+
+use crate::ring;
 
 /// A source of packet bytes.
 pub trait ReadPacket {
@@ -84,11 +87,18 @@ pub struct TcpSegment {
 impl TcpSegment {
     /// Returns `None` if the packet is not TCP over IP. IPv6 extension headers are not supported, because TCP between
     /// pods has none.
-    ///
+    #[inline(always)]
+    pub fn parse(ctx: &SkBuffContext) -> Option<Self> {
+        Self::parse_linear(ctx).or_else(|| {
+            let header = tcp_header_offset(&ctx.read_bytes(0)?)?;
+            Self::new(ctx, header, ctx.load(header as usize).ok()?)
+        })
+    }
+
     /// A program can read the first, contiguous piece of a packet's memory (its linear part) without a helper call. The
     /// headers of almost all packets are in this part.
     #[inline(always)]
-    pub fn parse(ctx: &SkBuffContext) -> Option<Self> {
+    pub fn parse_linear(ctx: &SkBuffContext) -> Option<Self> {
         const V4: usize = 20;
         const V6: usize = IP6_HEADER as usize;
         // SAFETY: the kernel provides `data` and `data_end` in the context. The verifier rewrites both reads into loads
@@ -107,8 +117,7 @@ impl TcpSegment {
                 return Self::new(ctx, IP6_HEADER, words(V6));
             }
         }
-        let header = tcp_header_offset(&ctx.read_bytes(0)?)?;
-        Self::new(ctx, header, ctx.load(header as usize).ok()?)
+        None
     }
 
     #[inline(always)]
@@ -124,6 +133,12 @@ impl TcpSegment {
             offset,
             length: ctx.len().checked_sub(offset)?,
         })
+    }
+
+    /// Returns the source port in the upper half, and the destination port in the lower one.
+    #[inline(always)]
+    pub fn ports(self) -> u32 {
+        u32::from(self.source_port) << 16 | u32::from(self.destination_port)
     }
 
     #[inline(always)]
@@ -185,10 +200,13 @@ pub fn starts_http2([first, second]: [u64; 2]) -> bool {
 /// Reads up to 16 bytes, and fills the rest with zeros. LLVM would move an array of bytes one byte at a time.
 #[inline(always)]
 pub fn read_words(ctx: &SkBuffContext, at: u32, length: u32) -> Option<[u64; 2]> {
-    let mut words = [0; 2];
-    // SAFETY: the verifier checks that `length` bytes fit.
-    let status = unsafe { bpf_skb_load_bytes(ctx.as_ptr(), at, words.as_mut_ptr().cast(), length) };
-    (status == 0).then_some(words)
+    let mut words = MaybeUninit::<[u64; 2]>::uninit();
+    // SAFETY: the words are cleared first, and the verifier checks that `length` bytes fit.
+    unsafe {
+        ring::clear_words(words.as_mut_ptr(), 0);
+        let status = bpf_skb_load_bytes(ctx.as_ptr(), at, words.as_mut_ptr().cast(), length);
+        (status == 0).then(|| words.assume_init())
+    }
 }
 
 /// Returns the offset of the TCP header, or `None` if the packet is not TCP over IP.

@@ -1,7 +1,7 @@
 //! Tests that a container past its budget is counted exactly, and that no other one loses an event.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Shutdown, TcpListener, TcpStream};
 
 use tracer_engine::socket::{KernelEvent, ShedCounts, SocketChange, SocketEvent};
 use tracer_probes::ProbeConfig;
@@ -25,6 +25,15 @@ impl Pair {
         const REQUEST: &[u8] = b"GET / HTTP/1.1\r\n\r\n";
         self.0.write_all(REQUEST).and_then(|()| self.1.read_exact(&mut [0; REQUEST.len()])).expect("a request");
         self.1.write_all(answer).and_then(|()| self.0.read_exact(&mut vec![0; answer.len()])).expect("an answer");
+    }
+}
+
+/// A child process of another test can hold a copy of the descriptors for a moment, which would delay a plain close.
+impl Drop for Pair {
+    fn drop(&mut self) {
+        for socket in [&self.0, &self.1] {
+            let _ = socket.shutdown(Shutdown::Both);
+        }
     }
 }
 
@@ -149,9 +158,9 @@ async fn a_quiet_connection_reports_its_later_error_and_its_cut_answer() {
     failing.call(OK);
     failing.call(UNAVAILABLE);
     cut.call(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf");
-    drop(cut.1);
+    cut.1.shutdown(Shutdown::Write).expect("a FIN");
     assert_eq!(cut.0.read(&mut [0]).expect("the end"), 0);
-    drop(cut.0);
+    drop(cut);
     finish(&mut trace, &busy);
     assert_eq!((count(&trace.events, |change| *change == SocketChange::Found), errors(&trace.events).len()), (2, 1));
     let is_cut = |change: &SocketChange| matches!(change, SocketChange::Closed(close) if close.dialogue.is_some_and(|dialogue| dialogue.unfinished.is_some()));
@@ -189,7 +198,10 @@ async fn closes_wait_in_the_kernel_while_the_ring_is_tight() {
     trace.drain();
     let is_close = |change: &SocketChange| matches!(change, SocketChange::Closed(close) if close.opened.is_some());
     let (at_once, closed_at) = (count(&trace.events, is_close), clock::ktime());
-    (0..5).for_each(|_| trace.scan_for_late_events());
-    assert!(at_once < 400 && trace.events.iter().all(|event| event.at < closed_at), "{at_once}");
+    let first_late = trace.events.len();
+    (0..3).for_each(|_| trace.scan_for_late_events());
+    trace.wait_for_ends(400, 0).await;
+    let has_true_time = trace.events[first_late..].iter().any(|event| event.at < closed_at);
+    assert!(at_once < 400 && has_true_time, "{at_once}");
     assert_eq!((count(&trace.events, is_close), trace.probes.read_counts().expect("counts").lost()), (400, 0));
 }

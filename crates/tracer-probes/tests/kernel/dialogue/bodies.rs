@@ -61,6 +61,16 @@ async fn a_close_shows_what_a_response_lacks() {
     assert_eq!(find_ends(exchanges).await, expected.collect::<Vec<_>>());
 }
 
+/// The probes read a short head at once, and a longer one in steps. These heads cross both limits, byte by byte.
+#[tokio::test]
+async fn the_length_of_a_head_does_not_change_what_is_read() {
+    let long = (0..520).map(|length| format!("A: {}\r\n", "x".repeat(length)));
+    let many = (0..20).map(|lines| "A: b\r\n".repeat(lines));
+    let heads = long.chain(many).map(|lines| format!("HTTP/1.1 200 OK\r\n{lines}content-length: 1234\r\n\r\n\r\n\r\n"));
+    let ends = find_ends(heads.map(|head| (GET, head, 0)).collect()).await;
+    assert_eq!(ends, [Some(Unfinished::Body(1230)); 540]);
+}
+
 #[tokio::test]
 async fn reads_a_final_status_behind_other_responses_in_one_segment() {
     const HINTS: &[u8] = b"HTTP/1.1 103 Early Hints\r\nlink: </a.css>\r\n\r\n";
