@@ -52,10 +52,10 @@ use tracer_system::clock::{self, Epoch};
 use tracer_system::process;
 use tracing::{error, info, warn};
 
-/// The number of messages that may wait for the engine. One message can have more than a thousand events. While the
+/// The number of messages that may wait for the engine. One message has up to 120 KiB of events. While the
 /// queue is full, events wait in the kernel's ring buffer. If the ring buffer is full too, new events are lost, and the
 /// probes count them.
-const MESSAGES: usize = 16;
+const MESSAGES: usize = 32;
 
 /// How long the daemon waits to become ready before it lets readers connect to its socket. After this timeout, readers
 /// can connect even if the daemon is not ready, so that `mesh-tracer status` can show what the daemon is waiting for.
@@ -120,6 +120,7 @@ impl Daemon {
             mut probes,
             conntrack_stats,
             engine,
+            memory,
             scope,
             journal,
             inventory,
@@ -252,7 +253,7 @@ impl Daemon {
         if let Some(exporter) = exporter {
             sinks.export_to(exporter);
         }
-        let engine = EngineThread::new(engine, scope, tape, sinks, Arc::clone(&catch_up))
+        let engine = EngineThread::new(engine, scope, tape, sinks, Arc::clone(&catch_up), memory)
             .start(messages)
             .map_err(CommandError::unavailable)?;
         let engine_ended =

@@ -5,6 +5,7 @@ mod export;
 
 pub use export::{Collector, ExportConfig, OtlpConfig, OtlpConfigError};
 
+use crate::memory_plan::{self, MemoryPlan};
 use ipnet::IpNet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,7 @@ use tracer_program::daemon_args::{RunArgs, Switch, TracedConnections, WatchedPod
 use tracer_program::source::{FactsSource, SourceError};
 use tracer_program::values::FoldArg;
 use tracer_recording::aggregate::LONGEST_DELAY;
+use tracer_system::memory_limit::find_memory_limit;
 use tracer_system::process;
 
 const _: () = assert!(FoldArg::LONGEST.as_secs() <= LONGEST_DELAY.as_secs());
@@ -31,6 +33,7 @@ pub struct DaemonConfig {
     /// The node's `/proc/net/stat/nf_conntrack`.
     pub conntrack_stats: PathBuf,
     pub engine: EngineConfig,
+    pub memory: MemoryPlan,
     pub scope: ScopeConfig,
     pub journal: Option<JournalConfig>,
     /// The file of the inventory, which has the connections that `impact` evaluates. Without a file, the inventory is
@@ -88,6 +91,8 @@ pub enum ConfigError {
     CidrWithScopeAll,
     #[error("--verdict-deadline {verdict:?} must not be longer than --stall-deadline {stall:?}")]
     Deadlines { verdict: Duration, stall: Duration },
+    #[error("--memory-limit must be at least {}MiB", memory_plan::MIN_LIMIT >> 20)]
+    SmallMemoryLimit,
     #[error("--node-name is empty; omit it to use the host's name")]
     EmptyNodeName,
     #[error(transparent)]
@@ -105,6 +110,7 @@ impl TryFrom<RunArgs> for DaemonConfig {
             journal,
             journal_size,
             journal_fold,
+            memory_limit,
             inventory,
             tape,
             listen,
@@ -128,6 +134,12 @@ impl TryFrom<RunArgs> for DaemonConfig {
         if verdict_deadline > stall_deadline {
             return Err(ConfigError::Deadlines { verdict: verdict_deadline, stall: stall_deadline });
         }
+        let limit = match memory_limit {
+            Some(limit) if limit.0 < memory_plan::MIN_LIMIT => return Err(ConfigError::SmallMemoryLimit),
+            Some(limit) => limit.0,
+            None => find_memory_limit().unwrap_or(memory_plan::DEFAULT_LIMIT),
+        };
+        let memory = MemoryPlan { limit };
         let scope = match scope {
             TracedConnections::All if !pod_cidr.is_empty() => return Err(ConfigError::CidrWithScopeAll),
             TracedConnections::All => ScopeConfig::All,
@@ -169,6 +181,7 @@ impl TryFrom<RunArgs> for DaemonConfig {
                 dns: dns == Switch::On,
                 cgroup2: cgroup,
                 idle: idle_probes,
+                max_sockets: memory.max_sockets(),
                 ..ProbeConfig::default()
             },
             conntrack_stats,
@@ -179,6 +192,7 @@ impl TryFrom<RunArgs> for DaemonConfig {
                 pods_of_all_nodes: pods != WatchedPods::Node,
                 ..EngineConfig::default()
             },
+            memory,
             scope,
             journal: journal.map(|path| JournalConfig {
                 target: journal_target(&path),

@@ -5,6 +5,7 @@ pub mod config;
 pub mod sink;
 pub mod server;
 pub mod app;
+mod memory_plan;
 mod own_pods;
 pub mod run;
 pub mod check;

@@ -218,8 +218,8 @@ fn classification_stages() -> [f64; 3] {
     let mut table = FlowTable::new(FlowLimits {
         settle,
         verdict_deadline,
-        max_open: FLOWS,
-        max_undecided: FLOWS,
+        memory: u64::MAX,
+        max_loose_legs: 16,
         proxies_known_from: Ktime(0),
     });
     // The first flow waits for an answer from its destination. The second flow is reported.

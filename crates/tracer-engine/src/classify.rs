@@ -101,6 +101,11 @@ impl Classifier {
         self.cache.refresh(index, at);
     }
 
+    /// Frees the simulated outcomes that a flood has left behind.
+    pub fn trim(&mut self) {
+        self.cache.trim();
+    }
+
     /// Changes [`ClassifierConfig::first_bytes`].
     pub fn set_first_bytes(&mut self, first_bytes: bool) {
         self.config.first_bytes = first_bytes;
@@ -150,7 +155,7 @@ impl Classifier {
             return Decision::Wait(Some(reported_at));
         }
         if has_ended || is_settled || analysis.evidence.contains(&Evidence::Silent) {
-            return Decision::Report(Box::new(analysis.classification(&remaining)));
+            return Decision::Report(analysis.classification(&remaining));
         }
         let can_stall = |candidate: &CandidateOutcome<'_>| candidate.reason() == Reason::ServerFirstStall;
         // After a loss of events, only the byte counts of the close prove the silence.
@@ -169,7 +174,7 @@ impl Classifier {
         if now < deadline {
             return Decision::Wait(Some(deadline));
         }
-        Decision::Report(Box::new(analysis.classification(&remaining)))
+        Decision::Report(analysis.classification(&remaining))
     }
 
     /// Decides whether an unused tunnel gets a record ([`FlowView::is_unused_tunnel`]). The tunnel is reported as a
@@ -185,7 +190,7 @@ impl Classifier {
         let analysis = self.analyze_as(index, flow, Reporter::Destination, now, true);
         let remaining = analysis.remaining();
         if analysis.is_decided() && common_reason(&remaining) == Some(Reason::AmbientPolicyDenied) {
-            Decision::Report(Box::new(analysis.classification(&remaining)))
+            Decision::Report(analysis.classification(&remaining))
         } else {
             Decision::NotAFlow
         }
@@ -202,7 +207,7 @@ impl Classifier {
         let remaining = analysis.remaining();
         // Even if all candidates are rejections, the class is `undetermined`, because the SYN may still be answered.
         let verdict = Verdict { class: Class::Undetermined, ..undetermined(&remaining, &analysis.hints) };
-        Some(Box::new(Classification { verdict, ended_at: None, ..analysis.classification(&remaining) }))
+        Some(Box::new(Classification { verdict, ended_at: None, ..*analysis.classification(&remaining) }))
     }
 
     /// Classifies a flow that still lacks its record, or the revision of its stall, when the engine stops. No more events
@@ -214,7 +219,7 @@ impl Classifier {
         }
         let has_ended = flow.primary_socket().is_some_and(LegSocket::has_ended);
         let analysis = self.analyze_as(index, flow, reporter, now, has_ended);
-        Some(Box::new(analysis.classification(&analysis.remaining())))
+        Some(analysis.classification(&analysis.remaining()))
     }
 
     /// Returns the evidence and the simulated outcomes of a flow, or `None` if this node does not report the flow.
@@ -243,7 +248,7 @@ impl Classifier {
                 let upstream = flow.upstream.last().and_then(|leg| leg.client.as_ref());
                 let upstream = upstream.map(|client| client.socket.remote);
                 let sends = calls::first_payload(flow, &evidence);
-                Calls::from_iter(calls::from_source(index, flow, sends, upstream))
+                calls::from_source(index, flow, sends, upstream).map_or_else(Calls::new, |call| Calls::from_buf([call]))
             }
             Reporter::Destination => calls::from_destination(index, flow, &evidence),
         };
@@ -308,11 +313,16 @@ impl FlowAnalysis<'_, '_> {
         let is_hop_silent = self.flow.root.client.is_none() && self.evidence.contains(&Evidence::Silent);
         let begins_tls =
             |outcome: &Outcome| outcome.path.hop.as_ref().is_some_and(|hop| hop.begins != HopBytes::AsSent);
-        let outcomes = outcomes.filter(|outcome| !(is_hop_silent && begins_tls(outcome)));
-        let candidates = outcomes.flat_map(|outcome| self.hints.candidates(outcome));
-        candidates
-            .filter(|candidate| !self.evidence.iter().any(|piece| rule_out::rules_out(piece, candidate)))
-            .collect()
+        let mut remaining = Candidates::new();
+        for outcome in outcomes.filter(|outcome| !(is_hop_silent && begins_tls(outcome))) {
+            for deviation in &self.hints.list_deviations(outcome) {
+                let candidate = CandidateOutcome { outcome, deviation: *deviation };
+                if !self.evidence.iter().any(|piece| rule_out::rules_out(piece, &candidate)) {
+                    remaining.push(candidate);
+                }
+            }
+        }
+        remaining
     }
 
     fn is_decided(&self) -> bool {
@@ -359,11 +369,11 @@ impl FlowAnalysis<'_, '_> {
         !(has_proxy && blames_application) && remaining.iter().all(|one| self.hints.causes(one).contains(&cause))
     }
 
-    fn classification(&self, remaining: &Candidates<'_>) -> Classification {
+    fn classification(&self, remaining: &Candidates<'_>) -> Box<Classification> {
         let verdict = self.verdict_on(remaining);
         let translated = self.translation.as_ref().and_then(|translation| translation.describe(&verdict));
         let mut classification =
-            Classification::new(self.index, verdict, self.reporter, self.flow, &self.evidence, remaining);
+            Box::new(Classification::new(self.index, verdict, self.reporter, self.flow, &self.evidence, remaining));
         classification.evidence.extend(translated);
         if classification.is_contradiction() {
             let mut caveats =
@@ -375,13 +385,16 @@ impl FlowAnalysis<'_, '_> {
                 classification.unpushed_mtls = find_headless_mtls(self.index, outcomes, as_of);
             }
         }
-        let mut calls = self.calls.clone();
+        for call in &self.calls {
+            classification.calls.push(call.clone());
+        }
         // The destination's node cannot see the port of a call that ztunnel denied, so it has simulated calls to
         // several ports. If ztunnel denies the client on only one of these ports, keep only the calls to that port.
         if let (Some(port), Reporter::Destination) = (classification.denied_port, self.reporter) {
-            calls.retain(|call| call.to.port == port);
+            classification.calls.retain(|call| call.to.port == port);
         }
-        Classification { calls, gateway_pod: self.find_gateway(remaining).cloned(), ..classification }
+        classification.gateway_pod = self.find_gateway(remaining).cloned();
+        classification
     }
 
     fn find_gateway(&self, remaining: &Candidates<'_>) -> Option<&Arc<Pod>> {

@@ -81,6 +81,20 @@ const STEPS: &[(Step, &[Occasion])] = {
     ]
 };
 
+/// For each occasion, a bit for each of its steps.
+const STEPS_OF_OCCASIONS: [u32; 16] = {
+    let (mut bits, mut step) = ([0; 16], 0);
+    while step < STEPS.len() {
+        let mut occasions = STEPS[step].1;
+        while let [occasion, rest @ ..] = occasions {
+            bits[*occasion as usize] |= 1 << step;
+            occasions = rest;
+        }
+        step += 1;
+    }
+    bits
+};
+
 /// The parts of the engine that the steps use, and the state of one verdict on its way through them.
 struct Pass<'e> {
     index: &'e mut Index,
@@ -152,7 +166,7 @@ impl Engine {
 
     /// Emits a record that has no flow in the table.
     pub(crate) fn conclude_record(&mut self, record: FlowRecord, occasion: Occasion, emit: &mut impl FnMut(Record)) {
-        self.begin_pass(occasion, record.at).0.finish(record, emit);
+        self.begin_pass(occasion, record.at).0.finish(Box::new(record), emit);
     }
 
     fn begin_pass(&mut self, occasion: Occasion, now: Ktime) -> (Pass<'_>, &FlowTable) {
@@ -187,7 +201,8 @@ impl Occasion {
     }
 
     fn steps(self) -> impl Iterator<Item = &'static Step> {
-        STEPS.iter().filter(move |(_, occasions)| occasions.contains(&self)).map(|(step, _)| step)
+        let own = STEPS_OF_OCCASIONS[self as usize];
+        STEPS.iter().enumerate().filter(move |(number, _)| own & 1 << number != 0).map(|(_, (step, _))| step)
     }
 }
 
@@ -202,7 +217,7 @@ impl Pass<'_> {
         let decision = self.occasion.classify(self.classifier, self.index, flow, self.now);
         self.lacks_facts = self.index.count_misses() != self.misses;
         let mut result = match decision {
-            Decision::Report(result) => *result,
+            Decision::Report(result) => result,
             Decision::Wait(at) => return Next::Wait(at),
             Decision::Unchanged => {
                 self.is_revisable = true;
@@ -228,7 +243,7 @@ impl Pass<'_> {
     }
 
     /// Runs the steps on the record, emits it, and returns its verdict.
-    fn finish(&mut self, mut record: FlowRecord, emit: &mut impl FnMut(Record)) -> ReportedVerdict {
+    fn finish(&mut self, mut record: Box<FlowRecord>, emit: &mut impl FnMut(Record)) -> ReportedVerdict {
         for step in self.occasion.steps() {
             if let Step::OnRecord(step) = step {
                 step(self, &mut record);
@@ -240,13 +255,13 @@ impl Pass<'_> {
         record.reads_dns = self.reads_dns;
         let (reporter, class, reason) = (record.reporter, record.verdict.class, record.verdict.reason);
         match self.occasion {
-            Occasion::Due | Occasion::Drain => emit(Record::Flow(Box::new(record))),
-            Occasion::Connecting => emit(Record::Connecting(Box::new(record))),
-            Occasion::Failure | Occasion::Lookup => emit(Record::Failure(Box::new(record))),
+            Occasion::Due | Occasion::Drain => emit(Record::Flow(record)),
+            Occasion::Connecting => emit(Record::Connecting(record)),
+            Occasion::Failure | Occasion::Lookup => emit(Record::Failure(record)),
             // These calls have already ended. A tunnel stays open for other calls, so its close is not their end.
             Occasion::TunnelDenial | Occasion::UnmatchedSyn | Occasion::SidecarAddress => {
                 let end = FlowEnd::immediate(&record);
-                emit(Record::Flow(Box::new(record)));
+                emit(Record::Flow(record));
                 emit(Record::End(end));
             }
         }

@@ -83,6 +83,14 @@ impl FailureTracker {
         self.clues.note_drop(dropped, flows.has_proxy_for(dropped.source.ip));
     }
 
+    /// Shrinks the tables that grow with the open sockets.
+    pub(crate) fn trim(&mut self) {
+        self.clues.shrink();
+        self.groups.shrink();
+        self.first_requests.shrink();
+        self.patience.shrink();
+    }
+
     pub(crate) fn note_conntrack(&mut self, full: ConntrackFull) {
         self.clues.conntrack = Some(full);
     }

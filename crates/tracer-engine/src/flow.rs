@@ -8,11 +8,14 @@ mod due;
 mod leg;
 mod reported;
 mod role;
+mod room;
 mod sharded_map;
 mod shifted_user;
 mod socket_view;
 mod tproxy;
 mod tunnels;
+mod update;
+mod waiting;
 
 pub use drops::{ConnectionDrops, DropReasons};
 pub use leg::{ConnectFailure, FirstBytes, FlowView, Leg, LegKey, LegSocket, Side, SocketClosed};
@@ -22,10 +25,9 @@ pub use role::{
     is_sidecar_to_app, pod_ip,
 };
 pub use socket_view::SocketView;
-use tunnels::AttemptEnd;
 pub use tunnels::{TunnelTable, TunnelledEnd};
 
-use crate::socket::{ConnectError, Direction, DroppedSegment, Payload, Socket, SocketChange, SocketEvent};
+use crate::socket::{DroppedSegment, Payload, ShedEvent, Socket, SocketChange, SocketEvent};
 use correlate::{HalfLegs, ProxyNetns};
 use drops::DropTable;
 use due::DueQueue;
@@ -37,6 +39,7 @@ use smallvec::SmallVec;
 use std::net::IpAddr;
 use std::time::Duration;
 use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, NetNs};
+use waiting::WaitingLegs;
 
 /// Uses the facts to answer questions about proxies and their routes.
 pub trait RoutePredictor {
@@ -57,6 +60,9 @@ pub trait RoutePredictor {
     fn are_of_different_pods(&mut self, one: CgroupId, other: CgroupId) -> bool;
     /// Returns whether the proxy that accepted this flow may connect to `to` at `time`, according to its routes.
     fn expects_connection(&mut self, flow: &FlowView<'_>, to: Endpoint, time: Ktime) -> bool;
+    /// Returns the called address, if that is the only one to which the proxy may connect for this flow. Its port is 0
+    /// if the proxy may also connect to another port.
+    fn find_sole_destination(&mut self, flow: &FlowView<'_>) -> Option<Endpoint>;
     /// Returns whether the proxy may send this SNI when it connects to `to` for this flow, according to its routes.
     fn expects_sni(&mut self, flow: &FlowView<'_>, to: Endpoint, sni: &str) -> bool;
     /// Returns whether the destination's proxy connects to the application's `port` for this flow. `payload` is what
@@ -71,6 +77,8 @@ pub enum FlowChange {
     Ended(EndedFlow),
     /// The SYN of this flow was sent again.
     Retransmitted(LegKey),
+    /// The table has only counted an event, because it has no room for the socket.
+    Shed(ShedEvent),
 }
 
 /// Every open connection, and the flow that it belongs to.
@@ -78,9 +86,12 @@ pub enum FlowChange {
 pub struct FlowTable {
     limits: FlowLimits,
     sockets: ShardedMap<Cookie, SocketState, FxBuildHasher>,
-    legs: Slab<Leg>,
+    /// The legs are boxed, so that a few old legs do not keep the memory of a past burst.
+    legs: Slab<Box<Leg>>,
+    legs_by_netns: FxHashMap<NetNs, u32>,
     reported: Slab<ReportedFlow>,
     half_legs: HalfLegs,
+    waiting: WaitingLegs,
     proxies: FxHashMap<NetNs, ProxyNetns>,
     /// Maps the address of a pod to its network namespace, which is the key in `proxies`.
     pods: FxHashMap<IpAddr, NetNs>,
@@ -108,11 +119,10 @@ pub struct FlowLimits {
     pub settle: Duration,
     /// The longest time from the start of a flow to its first classification.
     pub verdict_deadline: Duration,
-    /// The largest number of open flows with a record. Beyond it, flows are evicted.
-    pub max_open: usize,
-    /// The largest number of legs without a verdict. At this limit, the table ignores the events of new sockets and
-    /// counts them as lost.
-    pub max_undecided: usize,
+    /// The bytes that the table may use. Beyond them, it evicts open flows and only counts new sockets.
+    pub memory: u64,
+    /// The largest number of a proxy's waiting legs that the search for a parent tests one by one.
+    pub max_loose_legs: usize,
     /// The end of a short period after the probes were attached. During this period, a proxy may still forward
     /// connections that it accepted before the probes could see them. So every client socket with a proxy's user ID or
     /// with ztunnel's mark counts as a socket of the proxy.
@@ -143,9 +153,10 @@ const LATE_RETRANSMISSION: Duration = Duration::from_secs(3);
 ///
 /// ```text
 /// first event --> Leg --verdict, primary socket--> Reported --close--> (end record)
-///                  |                                  | evicted
-///                  |--verdict, other sockets------> Detached --close--> (removed)
-///                  `--no flow, such as a pool------^
+///     |            |                                  `--evicted--> Shed
+///     |            |--verdict, other sockets------> Detached --close--> (removed)
+///     |            `--no flow, such as a pool------^
+///     `--no room--> Shed --close--> (removed)
 /// ```
 #[derive(Clone, Copy, Debug)]
 enum SocketState {
@@ -156,6 +167,8 @@ enum SocketState {
     Reported(u32),
     /// A socket that no longer affects the verdict on a flow. `flow` is the serial number of the flow that opened it.
     Detached { role: SocketRole, side: Side, flow: u64, is_adopted: bool },
+    /// A socket for which the table has no room. Its failures are only counted.
+    Shed,
 }
 
 impl FlowTable {
@@ -164,8 +177,10 @@ impl FlowTable {
             limits,
             sockets: ShardedMap::default(),
             legs: Slab::new(),
+            legs_by_netns: FxHashMap::default(),
             reported: Slab::new(),
             half_legs: HalfLegs::default(),
+            waiting: WaitingLegs::default(),
             proxies: FxHashMap::default(),
             pods: FxHashMap::default(),
             ztunnel: None,
@@ -190,18 +205,17 @@ impl FlowTable {
             return None;
         }
         self.tunnels.update(event);
-        let is_gone = event.change == SocketChange::Gone;
-        let has_ended = is_gone || matches!(event.change, SocketChange::Closed(_) | SocketChange::ConnectFailed { .. });
         match self.sockets.get(&event.socket.cookie).copied() {
             Some(SocketState::Leg(key, side)) => self.update_socket(key, side, event, predictor),
             Some(SocketState::Reported(index)) => self.end_reported(index, event).map(FlowChange::Ended),
             Some(SocketState::Detached { .. }) => {
-                if has_ended {
+                if is_end(&event.change) {
                     self.sockets.remove(&event.socket.cookie);
                 }
                 None
             }
-            None if is_gone => None,
+            Some(SocketState::Shed) => self.shed(event, false),
+            None if event.change == SocketChange::Gone => None,
             None => self.add_socket(event, predictor),
         }
     }
@@ -304,11 +318,11 @@ impl FlowTable {
     }
 
     fn leg(&self, key: LegKey) -> Option<&Leg> {
-        self.legs.get(key.slot as usize).filter(|leg| leg.key == key)
+        self.legs.get(key.slot as usize).map(Box::as_ref).filter(|leg| leg.key == key)
     }
 
     fn leg_mut(&mut self, key: LegKey) -> Option<&mut Leg> {
-        self.legs.get_mut(key.slot as usize).filter(|leg| leg.key == key)
+        self.legs.get_mut(key.slot as usize).map(Box::as_mut).filter(|leg| leg.key == key)
     }
 
     fn root_of(&self, key: LegKey) -> LegKey {
@@ -321,9 +335,9 @@ impl FlowTable {
 
     /// Adds a socket at its first event, and applies that event.
     fn add_socket(&mut self, event: &SocketEvent, predictor: &mut impl RoutePredictor) -> Option<FlowChange> {
-        if self.legs.len() >= self.limits.max_undecided {
-            self.add_lost_events(1);
-            return None;
+        self.limit_sockets();
+        if !self.has_room_for(event) {
+            return self.shed(event, true);
         }
         let socket = event.socket;
         let netns = socket.owner.netns;
@@ -393,6 +407,13 @@ impl FlowTable {
         }
         let mut leg_socket = LegSocket::new(socket, role, started_at);
         (leg_socket.adopted, leg_socket.lookalike) = (adopted, lookalike);
+        // Most accepted sockets need no leg of their own. They still take a serial number, as those that do.
+        if let Some(key) = self.find_client_leg(event) {
+            self.take_serial();
+            self.complete_leg(key, LegSocket { established_at: Some(event.at), ..leg_socket }, side, predictor);
+            self.expect_onward_leg(key);
+            return None;
+        }
         let key = self.add_leg(leg_socket, side);
         self.sockets.insert(socket.cookie, SocketState::Leg(key, side));
         self.schedule(key, event.at + self.first_delay(key, side));
@@ -439,11 +460,14 @@ impl FlowTable {
     }
 
     fn add_leg(&mut self, socket: LegSocket, side: Side) -> LegKey {
+        let netns = socket.socket.owner.netns;
+        self.count_leg(netns);
         let slot = self.legs.vacant_entry();
         self.last_serial += 1;
         let key = LegKey { serial: self.last_serial, slot: slot.key() as u32 };
-        let mut leg = Leg {
+        let mut leg = Box::new(Leg {
             key,
+            netns,
             client: None,
             server: None,
             handshake: None,
@@ -458,118 +482,14 @@ impl FlowTable {
             retransmits_reported: 0,
             lacks_facts_since: None,
             provisional: None,
-        };
+        });
         *leg.socket_mut(side) = Some(socket);
         slot.insert(leg);
         key
     }
-
-    /// Applies the event of a socket whose flow has no final verdict yet.
-    fn update_socket(
-        &mut self,
-        key: LegKey,
-        side: Side,
-        event: &SocketEvent,
-        predictor: &mut impl RoutePredictor,
-    ) -> Option<FlowChange> {
-        let settled_at = event.at + self.limits.settle;
-        if let SocketChange::SynRetransmitted { client_isn, .. } | SocketChange::ConnectFailed { client_isn, .. } =
-            &event.change
-        {
-            self.leg_mut(key)?.syn_isn = *client_isn;
-            self.connecting.extend(client_isn.map(|client_isn| (client_isn, key)));
-        }
-        let socket = self.leg_mut(key)?.socket_mut(side).as_mut()?;
-        if socket.has_ended() {
-            return None;
-        }
-        match &event.change {
-            SocketChange::SynRetransmitted { count, .. } => {
-                socket.retransmits = socket.retransmits.max(*count);
-                self.add_tunnelled_attempt(key, event.at, AttemptEnd::Pending);
-                return Some(FlowChange::Retransmitted(self.root_of(key)));
-            }
-            SocketChange::Connected { since, handshake } if socket.established_at.is_none() && side == Side::Client => {
-                socket.started_at = *since;
-                socket.adopted = false;
-                socket.socket = event.socket;
-                socket.established_at = Some(event.at);
-                self.add_tunnelled_attempt(key, event.at, AttemptEnd::Accepted);
-                self.join_sockets(key, side, *handshake, predictor);
-                // Schedule the flow again: if the answer to the SYN came late, the originally scheduled time has
-                // already passed. Look up the key again, because `join_sockets` may have moved the socket to another
-                // leg.
-                if let Some(SocketState::Leg(key, _)) = self.sockets.get(&event.socket.cookie).copied() {
-                    self.schedule(key, event.at + self.limits.verdict_deadline);
-                }
-            }
-            SocketChange::Accepted { handshake } if socket.established_at.is_none() && side == Side::Server => {
-                socket.started_at = event.at;
-                socket.adopted = false;
-                socket.established_at = Some(event.at);
-                self.join_sockets(key, side, *handshake, predictor);
-            }
-            // `Found` normally announces a socket that is older than the tracer. For a socket that the engine already
-            // knows, it means that the probes have no room to track the socket. Some events may then be missing.
-            SocketChange::Found => socket.adopted = true,
-            // The socket is already ESTABLISHED, or the change does not fit its side. `apply` handles `Listening`.
-            // Answers, waits and stalls matter only for failures.
-            SocketChange::Connected { .. }
-            | SocketChange::Accepted { .. }
-            | SocketChange::Listening
-            | SocketChange::Answered(_)
-            | SocketChange::StatusUnknown
-            | SocketChange::Waited(_)
-            | SocketChange::Stalled(_) => {}
-            SocketChange::ConnectFailed { since, error, client_isn: _ } => {
-                socket.started_at = *since;
-                socket.failure = Some(ConnectFailure { at: event.at, error: *error });
-                let end = if *error == ConnectError::Refused { AttemptEnd::Refused } else { AttemptEnd::Unclear };
-                self.add_tunnelled_attempt(key, event.at, end);
-                self.expect_retry(key);
-                self.schedule(key, settled_at);
-            }
-            SocketChange::FirstBytes { direction, payload } => {
-                let first_bytes = match direction {
-                    Direction::Sent => &mut socket.sent,
-                    Direction::Received => &mut socket.received,
-                };
-                match first_bytes {
-                    None => *first_bytes = Some(Box::new(FirstBytes { at: event.at, payload: payload.clone() })),
-                    Some(first) if completes(&first.payload, payload) => first.payload = payload.clone(),
-                    Some(_) => {}
-                }
-                self.verify_parent(key, predictor);
-                // `provisional` is set if the flow was reported as stalled: the proxy was waiting for the client's
-                // first bytes. Now that first bytes have arrived, expect the proxy to open its own connection for the
-                // flow.
-                if self.leg(key).is_some_and(|leg| leg.provisional.is_some()) {
-                    self.expect_onward_leg(key);
-                }
-                self.schedule(key, settled_at);
-            }
-            SocketChange::Closed(close) => {
-                socket.closed = Some(SocketClosed { at: event.at, close: *close });
-                socket.established_at = socket.established_at.or(close.opened);
-                self.expect_retry(key);
-                self.schedule(key, settled_at);
-            }
-            SocketChange::Gone => {
-                socket.gone_at = Some(event.at);
-                self.expect_retry(key);
-                self.schedule(key, settled_at);
-            }
-        }
-        None
-    }
 }
 
-/// Returns whether the later payload `more` adds what the HTTP/2 payload `first` lacks. In HTTP/2, the HEADERS frame
-/// with the authority or status may arrive after the first segment.
-fn completes(first: &Payload, more: &Payload) -> bool {
-    matches!(
-        (first, more),
-        (Payload::Http2 { authority: None }, Payload::Http2 { authority: Some(_) })
-            | (Payload::Http2Response { status: None }, Payload::HttpResponse(_))
-    )
+/// Returns whether this is the last event of a socket.
+pub(crate) fn is_end(change: &SocketChange) -> bool {
+    matches!(change, SocketChange::Closed(_) | SocketChange::ConnectFailed { .. } | SocketChange::Gone)
 }

@@ -109,6 +109,11 @@ pub enum Input {
     /// Whether the cgroup to which the probes are attached lacks pods of this node from now on. The probes see no payload
     /// of such a pod.
     Blind(bool),
+    /// The engine frees the memory that it no longer needs. From now on, its flows take at most `flow_memory` bytes. It
+    /// sheds what does not fit, and reports this like [`Input::Shed`].
+    Trim {
+        flow_memory: u64,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -134,15 +139,17 @@ pub struct EngineConfig {
     ///
     /// The classifier uses this time too (see [`ClassifierConfig::attached`]).
     pub attached: Option<Ktime>,
-    /// The largest number of flows that already have a record and are still open. Beyond this limit, flows are evicted.
-    pub max_open_flows: usize,
-    /// The largest number of connections without a verdict. Beyond this limit, new sockets count as lost events.
-    pub max_undecided: usize,
 }
 
 /// The largest number of flows that [`Engine::handle`] classifies for one input. Further flows wait for the next input,
 /// so that `handle` returns quickly.
 const MAX_FLOWS_PER_CALL: usize = 512;
+
+/// The memory for flows before the first [`Input::Trim`]. It holds all flows on the tapes of daemons without that input.
+const DEFAULT_FLOW_MEMORY: u64 = 4 << 30;
+
+/// The value of [`FlowLimits::max_loose_legs`]. For fewer legs, an index costs more than it saves.
+const MAX_LOOSE_LEGS: usize = 16;
 
 /// How long the index remembers that a pod had an address, after the pod gave it up. `explain` needs this history to
 /// simulate earlier flows again. A shorter limit applies to new flows: a new flow is attributed to a deleted pod only
@@ -166,8 +173,6 @@ impl Default for EngineConfig {
             dns: false,
             pods_of_all_nodes: true,
             attached: None,
-            max_open_flows: 2_000_000,
-            max_undecided: 1_000_000,
         }
     }
 }
@@ -188,24 +193,21 @@ impl From<KernelEvent> for Input {
 
 impl Engine {
     pub fn new(config: EngineConfig) -> Self {
-        let EngineConfig {
-            verdict_deadline,
-            stall_deadline,
-            settle,
-            first_bytes,
-            dns,
-            pods_of_all_nodes,
-            attached,
-            max_open_flows: max_open,
-            max_undecided,
-        } = config;
+        let EngineConfig { verdict_deadline, stall_deadline, settle, first_bytes, dns, pods_of_all_nodes, attached } =
+            config;
         let proxies_known_from = attached.map_or(Ktime(0), |attached| attached + PROXY_DISCOVERY);
         Self {
             index: Index::new(),
             config_history: ConfigHistory::default(),
             former_endpoints: FormerEndpoints::default(),
             netns_addresses: NetnsAddresses::default(),
-            flows: FlowTable::new(FlowLimits { settle, verdict_deadline, max_open, max_undecided, proxies_known_from }),
+            flows: FlowTable::new(FlowLimits {
+                settle,
+                verdict_deadline,
+                memory: DEFAULT_FLOW_MEMORY,
+                max_loose_legs: MAX_LOOSE_LEGS,
+                proxies_known_from,
+            }),
             classifier: Classifier::new(ClassifierConfig {
                 verdict_deadline,
                 attached: attached.unwrap_or_default(),
@@ -280,6 +282,11 @@ impl Engine {
                 self.is_blind = is_blind;
                 self.classifier.set_first_bytes(self.reads_payload && !is_blind);
             }
+            Input::Trim { flow_memory } => {
+                self.flows.trim(flow_memory, |ended| emit(Record::End(flow_end(ended))));
+                self.classifier.trim();
+                self.failures.trim();
+            }
         }
     }
 
@@ -309,6 +316,11 @@ impl Engine {
     /// Returns whether the engine has had an event of this socket, and waits for its end.
     pub fn has_socket(&self, socket: &Socket) -> bool {
         self.flows.has_socket(socket.cookie)
+    }
+
+    /// Returns the bytes that the flows take of their memory (see [`Input::Trim`]).
+    pub fn count_flow_bytes(&self) -> u64 {
+        self.flows.count_bytes()
     }
 
     /// Returns the recent connections that worked although NetworkPolicies deny them.
@@ -350,9 +362,7 @@ impl Engine {
         }
         // The table forgets a socket at its close, and learns of it at its first event.
         let cookie = event.socket.cookie;
-        let is_end =
-            matches!(event.change, SocketChange::Closed(_) | SocketChange::ConnectFailed { .. } | SocketChange::Gone);
-        let before = if is_end { self.flows.socket_view(cookie) } else { None };
+        let before = if flow::is_end(&event.change) { self.flows.socket_view(cookie) } else { None };
         if let Some(view) = &before {
             self.failures.note_socket(&self.index, &self.flows, event, view);
         }
@@ -367,6 +377,7 @@ impl Engine {
             Some(FlowChange::Retransmitted(key)) if self.flows.take_retransmission(key) => {
                 self.conclude_flow(key, Occasion::Connecting, event.at, emit);
             }
+            Some(FlowChange::Shed(shed)) => self.handle(Input::Shed(shed), emit),
             Some(FlowChange::Retransmitted(_)) | None => {}
         }
     }

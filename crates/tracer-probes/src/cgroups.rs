@@ -52,7 +52,15 @@ impl CgroupOwners {
     pub(super) fn add_owner_events(&mut self, events: &mut Vec<KernelEvent>) {
         let Some(root) = &self.root else { return };
         let Some(at) = events.first().map(KernelEvent::at) else { return };
-        if at + SCAN_BURST < self.next_scan || cgroups_of(events).all(|cgroup| self.known.contains_key(&cgroup)) {
+        // Most events follow one of the same two containers, which spares the look-up.
+        let mut latest = [None; 2];
+        let is_known = |cgroup: CgroupId| {
+            latest.contains(&Some(cgroup)) || {
+                latest = [Some(cgroup), latest[0]];
+                self.known.contains_key(&cgroup)
+            }
+        };
+        if at + SCAN_BURST < self.next_scan || cgroups_of(events).all(is_known) {
             return;
         }
         let started = clock::ktime();

@@ -91,11 +91,6 @@ pub(super) struct EventRing {
 
 /// Maximum number of events per `read`. Large batches are efficient, but the caller must also do other work between
 /// them.
-///
-/// A vector of `BATCH` events is so large that malloc gives it a memory mapping of its own
-/// (`tracer_system::memory::tune_malloc`). These mappings cost 0.2 us per traced connection, but save memory. Smaller
-/// vectors would be on the heap, between the long-lived facts of the cluster, and would leave gaps there when they are
-/// freed. In a large cluster, these gaps would waste 2 MB.
 const BATCH: usize = 1024;
 
 /// Delay after which `EventRing` checks the ring again, even without a wakeup.

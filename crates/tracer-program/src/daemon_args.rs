@@ -36,6 +36,10 @@ pub struct RunArgs {
     /// Failures are never folded. At most 10m
     #[arg(long, value_name = "DURATION|off", default_value = "off")]
     pub journal_fold: FoldArg,
+    /// Stay within this much memory, including the eBPF maps. The daemon counts the sockets that do not fit instead of
+    /// describing them. At least 64MiB [default: the limit of the daemon's cgroup, or else 512MiB]
+    #[arg(long, value_name = "SIZE")]
+    pub memory_limit: Option<SizeArg>,
     /// Keep the connections of the last 30 days in this file, for `impact` [default: only in memory]
     #[arg(long, value_name = "FILE")]
     pub inventory: Option<PathBuf>,

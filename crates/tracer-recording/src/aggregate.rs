@@ -14,8 +14,10 @@
 
 use super::fair::RecordOwner;
 use super::fair::{FairStore, Ticket};
+use super::key_hasher::KeyHasherSeed;
+use rustc_hash::FxHashMap;
 use std::collections::HashMap;
-use std::hash::{BuildHasher, Hash, RandomState};
+use std::hash::{BuildHasher, Hash};
 use std::net::IpAddr;
 use std::time::Duration;
 use tracer_engine::record::{Attribution, EvidenceKind, FlowRecord, Party, Traffic};
@@ -85,10 +87,10 @@ pub struct FlowAggregator {
 struct RecordLimiter {
     limits: RecordLimits,
     /// For each pod, the time at which its allowance is back at `at_once`.
-    refilled: HashMap<RecordOwner, Ktime>,
+    refilled: HashMap<RecordOwner, Ktime, KeyHasherSeed>,
     groups: FairStore<RecordOwner, FlowGroup>,
-    tickets: HashMap<u64, Ticket>,
-    hasher: RandomState,
+    tickets: FxHashMap<u64, Ticket>,
+    hasher: KeyHasherSeed,
     /// The next time at which a group must emit a record or be removed.
     due: Option<Ktime>,
 }
@@ -202,10 +204,10 @@ impl RecordLimiter {
     fn new(limits: RecordLimits) -> Self {
         Self {
             limits,
-            refilled: HashMap::new(),
+            refilled: HashMap::default(),
             groups: FairStore::new(limits.groups),
-            tickets: HashMap::new(),
-            hasher: RandomState::new(),
+            tickets: FxHashMap::default(),
+            hasher: KeyHasherSeed::default(),
             due: None,
         }
     }

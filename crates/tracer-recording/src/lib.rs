@@ -7,6 +7,7 @@ pub mod joined;
 pub mod lines;
 pub mod answers;
 pub mod fair;
+mod key_hasher;
 pub mod aggregate;
 pub mod output;
 pub mod fold;

@@ -120,7 +120,7 @@ impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Replay<I> {
                 self.records.push_back(OutputRecord::from_loss(*at, loss, &self.origin, self.epoch));
             }
             TapeInput::Blind(is_blind) => self.counts.was_blind |= is_blind,
-            TapeInput::Kernel(_) | TapeInput::Cluster { .. } | TapeInput::Tick(_) => {}
+            TapeInput::Kernel(_) | TapeInput::Cluster { .. } | TapeInput::Tick(_) | TapeInput::Trim { .. } => {}
         }
         let tick = if let TapeInput::Tick(now) = input { Some(now) } else { None };
         let Self { engine, aggregator, records, origin, epoch, .. } = self;

@@ -42,7 +42,7 @@ use zstd::Encoder;
 /// 3. A new kind of input reports a socket that disappeared without a close event.
 /// 4. New kinds of inputs report what follows a connection's first bytes.
 /// 5. The objects of gateways, and an input that reports whether their routes are kept. DNS look-ups, and `dns` and
-///    `fold_ns` in the header.
+///    `fold_ns` in the header. The memory for flows.
 pub const VERSION: u32 = 5;
 
 /// One input of the engine, as its source delivered it.
@@ -62,6 +62,10 @@ pub enum TapeInput {
     },
     /// Whether the daemon's cgroup mount lacks pods of its node from now on.
     Blind(bool),
+    /// The daemon freed unused memory, and gave the flows this many bytes from now on.
+    Trim {
+        flow_memory: u64,
+    },
     /// The system's wall clock was adjusted. The value is the wall time at which the kernel's clock was zero. The
     /// timestamps of all later records are calculated from this value.
     Clock(Timestamp),
@@ -145,7 +149,7 @@ impl TapeInput {
         match self {
             Self::Kernel(event) => Some(event.at()),
             Self::Cluster { at, .. } | Self::Tick(at) | Self::Lost { at, .. } => Some(*at),
-            Self::Blind(_) | Self::Clock(_) => None,
+            Self::Blind(_) | Self::Trim { .. } | Self::Clock(_) => None,
         }
     }
 
@@ -160,6 +164,7 @@ impl TapeInput {
             TapeInput::Tick(at) => Input::Tick(at),
             TapeInput::Lost { at, count } => Input::Lost { at, count },
             TapeInput::Blind(is_blind) => Input::Blind(is_blind),
+            TapeInput::Trim { flow_memory } => Input::Trim { flow_memory },
             TapeInput::Clock(_) => return Ok(None),
         }))
     }

@@ -7,4 +7,6 @@ pub mod private_file;
 #[cfg(target_os = "linux")]
 pub mod memory;
 #[cfg(target_os = "linux")]
+pub mod memory_limit;
+#[cfg(target_os = "linux")]
 pub mod process;

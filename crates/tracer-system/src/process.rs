@@ -30,6 +30,16 @@ impl ProcessUsage {
     }
 }
 
+/// Returns [`ProcessUsage::rss_anon`], at a fraction of the cost of [`ProcessUsage::now`].
+pub fn read_rss_anon() -> Option<u64> {
+    let statm = fs::read_to_string("/proc/self/statm").ok()?;
+    let mut pages = statm.split(' ').skip(1).map(str::parse::<u64>);
+    let (resident, shared) = (pages.next()?.ok()?, pages.next()?.ok()?);
+    // SAFETY: this function takes a number and no pointer.
+    let page_size = u64::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).ok()?;
+    Some(resident.saturating_sub(shared) * page_size)
+}
+
 /// Returns the name of the host, which is usually also the name of the Kubernetes node.
 pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
@@ -58,6 +68,7 @@ mod tests {
     fn reads_the_usage_of_this_process() {
         let usage = ProcessUsage::now().unwrap();
         assert!(usage.rss >= usage.rss_anon && usage.rss_anon > 0, "{usage:?}");
+        assert!(read_rss_anon().is_some_and(|bytes| bytes > 0));
         assert!(usage.open_fds >= 3 && usage.cpu > Duration::ZERO, "{usage:?}");
     }
 }

@@ -67,6 +67,8 @@ pub(crate) fn run_engine_bench(workspace: &Workspace, rounds: usize, json: Optio
     if let Some(file) = json {
         report.write_json(file)?;
     }
+    // This benchmark prints its own table, and fails if the cost of an event grows with the number of flows.
+    shell::run(&mut workspace.cargo(&["bench", "-p", "tracer-engine", "--bench", "scaling"]))?;
     Ok(report.meets_bounds())
 }
 

@@ -6,6 +6,7 @@ use super::cluster::ToCluster;
 use super::scope::ScopeUpdater;
 use super::status::DaemonStatus;
 use crate::lifecycle::ReadinessBlock;
+use crate::memory_plan::{MemoryGovernor, MemoryPlan};
 use crate::server::socket::EngineQuestion;
 use crate::sink::RecordHub;
 use crate::sink::journal::JournalQueue;
@@ -36,7 +37,8 @@ use tracer_recording::inventory::SharedInventory;
 use tracer_recording::output::OutputRecord;
 use tracer_recording::tape::{TapeInput, TapeRecorder};
 use tracer_system::clock::{self, Epoch};
-use tracer_system::memory;
+use tracer_system::{memory, process};
+use tracing::{info, warn};
 
 /// A message to the engine's thread.
 #[derive(Debug)]
@@ -76,6 +78,7 @@ pub(super) struct EngineThread {
     /// Whether the engine waits for `CaughtUp`.
     is_catching_up: bool,
     postponed: Vec<PostponedQuestion>,
+    memory: MemoryGovernor,
 }
 
 /// A question that arrived on the daemon's socket and needs facts on demand. It waits here until these facts are read.
@@ -105,9 +108,11 @@ impl EngineThread {
         tape: Option<TapeRecorder>,
         sinks: RecordSinks,
         catch_up: Arc<Notify>,
+        plan: MemoryPlan,
     ) -> Self {
-        let latest = clock::ktime();
-        Self { engine, scope, tape, sinks, latest, catch_up, is_catching_up: false, postponed: Vec::new() }
+        info!("staying within {} MiB of memory", plan.limit >> 20);
+        let (latest, memory) = (clock::ktime(), MemoryGovernor::new(plan));
+        Self { engine, scope, tape, sinks, latest, catch_up, is_catching_up: false, postponed: Vec::new(), memory }
     }
 
     /// Starts the thread, which runs until all senders are dropped. Must be called within a tokio runtime, whose timer
@@ -115,7 +120,13 @@ impl EngineThread {
     pub(super) fn start(mut self, mut messages: Receiver<EngineMessage>) -> io::Result<JoinHandle<()>> {
         let runtime = Handle::current();
         thread::Builder::new().name("engine".to_owned()).spawn(move || {
+            self.trim_memory();
             loop {
+                // Setting a timer can wake another thread, so a waiting message is taken without one.
+                if let Ok(message) = messages.try_recv() {
+                    self.handle_message(message);
+                    continue;
+                }
                 let wait = self.time_until_tick(clock::ktime());
                 match runtime.block_on(async { tokio::time::timeout(wait, messages.recv()).await }) {
                     Ok(Some(message)) => self.handle_message(message),
@@ -255,7 +266,24 @@ impl EngineThread {
         if self.postponed.iter().any(|postponed| postponed.deadline <= now) {
             self.answer_postponed();
         }
+        let before = self.memory.flow_memory();
+        if self.memory.is_trim_due(now, self.engine.count_flow_bytes(), process::read_rss_anon) {
+            let after = self.memory.flow_memory();
+            if after < before && after <= self.engine.count_flow_bytes() {
+                warn!("short of memory: flows get only {} MiB, so some are only counted; raise the limit", after >> 20);
+            }
+            self.trim_memory();
+        }
         self.flush(now);
+    }
+
+    /// Gives the engine its memory for flows, and returns all unused memory to the kernel.
+    fn trim_memory(&mut self) {
+        let flow_memory = self.memory.flow_memory();
+        self.record(|| TapeInput::Trim { flow_memory });
+        self.handle(Input::Trim { flow_memory });
+        self.sinks.metrics.shrink();
+        memory::release_free();
     }
 
     fn refresh_scope(&mut self, now: Ktime) {

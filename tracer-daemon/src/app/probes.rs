@@ -53,6 +53,10 @@ const SWEEP_INTERVAL: Duration = Duration::from_mins(5);
 /// marked socket ends at the next sweep, without waiting for a second one.
 const SWEEP_AFTER_LOSS: Duration = Duration::from_secs(1);
 
+/// The largest number of events in one message to the engine. It limits the memory of the engine's queue. It also keeps a
+/// message below the size for which malloc maps fresh pages (`tracer_system::memory::tune_malloc`).
+const MESSAGE_EVENTS: usize = (120 << 10) / size_of::<KernelEvent>();
+
 impl ProbeForwarder {
     pub(super) fn new(
         probes: Probes,
@@ -71,8 +75,8 @@ impl ProbeForwarder {
         let mut waits = new_interval(WAITS_INTERVAL);
         let mut sweep = new_interval(SWEEP_INTERVAL);
         let mut is_sweep_soon = false;
+        let mut events = Vec::new();
         loop {
-            let mut events = Vec::new();
             tokio::select! {
                 () = stop.wait() => break,
                 _ = counts.tick() => {
@@ -98,7 +102,7 @@ impl ProbeForwarder {
                         self.is_busy = true;
                         counts.reset_after(COUNTS_INTERVAL);
                     }
-                    self.forward(events).await;
+                    self.forward(&mut events).await;
                 }
             }
         }
@@ -109,12 +113,11 @@ impl ProbeForwarder {
         }
         self.probes.detach();
         loop {
-            let mut events = Vec::new();
             self.probes.drain(&mut events);
             if events.is_empty() {
                 break;
             }
-            self.forward(events).await;
+            self.forward(&mut events).await;
         }
         self.forward_polled().await?;
         self.read_counts().await.map(drop)
@@ -170,17 +173,22 @@ impl ProbeForwarder {
         let mut all = Vec::new();
         self.probes.drain(&mut all);
         all.extend(events);
-        self.forward(all).await;
+        self.forward(&mut all).await;
     }
 
-    async fn forward(&mut self, mut events: Vec<KernelEvent>) {
+    /// Sends the events, and leaves `events` empty.
+    async fn forward(&mut self, events: &mut Vec<KernelEvent>) {
         // The engine gets the full table before the drop, so that its first verdict has the cause.
-        if let Some((position, at, size)) = self.conntrack.check_after_drop(&events) {
+        if let Some((position, at, size)) = self.conntrack.check_after_drop(events) {
             events.insert(position, KernelEvent::ConntrackFull(ConntrackFull { at, size }));
         }
-        // The engine normally runs until this task has ended, so an error means that the engine's thread panicked.
-        if !events.is_empty() && self.engine.send(EngineMessage::Events(events)).await.is_err() {
-            warn!("the engine has stopped");
+        let mut events = events.drain(..);
+        while events.len() > 0 {
+            let message = EngineMessage::Events(events.by_ref().take(MESSAGE_EVENTS).collect());
+            // The engine normally runs until this task has ended, so an error means that the engine's thread panicked.
+            if self.engine.send(message).await.is_err() {
+                return warn!("the engine has stopped");
+            }
         }
     }
 

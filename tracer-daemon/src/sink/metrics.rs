@@ -9,6 +9,7 @@
 mod daemon;
 mod flows;
 mod labels;
+mod shortcuts;
 
 pub use daemon::{DaemonMetrics, EventStage};
 pub use flows::FlowMetrics;

@@ -240,8 +240,8 @@ impl DeviationHints {
         }
     }
 
-    /// Returns the simulated outcome itself and each suggested deviation from it.
-    pub(super) fn candidates<'a>(&self, outcome: &'a Outcome) -> SmallVec<[CandidateOutcome<'a>; 4]> {
+    /// Returns `Deviation::None` for the simulated outcome itself, and each suggested deviation from it.
+    pub(super) fn list_deviations(&self, outcome: &Outcome) -> SmallVec<[Deviation; 4]> {
         let mut deviations: SmallVec<[Deviation; 4]> = SmallVec::from_slice(&[Deviation::None]);
         let path = &outcome.path;
         let end = path.arrival.map(|arrival| arrival.end);
@@ -295,7 +295,7 @@ impl DeviationHints {
             let failures = self.connect_failures.iter();
             deviations.extend(failures.map(|reason| Deviation::ConnectFailed(connect_failure_at(outcome, *reason))));
         }
-        deviations.into_iter().map(|deviation| CandidateOutcome { outcome, deviation }).collect()
+        deviations
     }
 
     /// Adds the deviations that only a call through a waypoint can have.

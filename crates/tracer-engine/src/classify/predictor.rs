@@ -13,12 +13,15 @@ use tracer_istio::mesh::capture::captures_inbound;
 use tracer_istio::mesh::facts::{CaptureRules, Enrolment, InterceptionMode, Pod};
 use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::net::{CgroupId, Endpoint, Ktime, SocketOrigin};
-use tracer_istio::walk::outcome::{ArrivalEnd, Call, ClientBytes, HopBytes, Outcome};
+use tracer_istio::walk::outcome::{ArrivalEnd, Call, ClientBytes, HopBytes, HopTarget, Outcome};
 use tracer_istio::walk::walk_mesh;
 
-/// How many calls the cache holds before it is cleared. Without a limit, a client that sends a new Host in each request
-/// could fill the memory.
-const MAX_CACHED_CALLS: usize = 16_384;
+/// The size at which the cache is cleared. Without a limit, a client that sends a new Host in each request could fill
+/// the memory.
+const MAX_CACHED_BYTES: usize = 16 << 20;
+/// The size that a call counts as, and so does each of its outcomes, without their endpoints.
+const ENTRY_BYTES: usize = 512;
+const ENDPOINT_BYTES: usize = 20;
 
 /// The simulated outcomes of earlier calls. Facts change rarely and calls repeat, so most calls are in this cache.
 #[derive(Debug, Default)]
@@ -27,6 +30,7 @@ pub(super) struct OutcomeCache {
     /// When the facts last changed. The cache has no answers for earlier times.
     changed_at: Ktime,
     outcomes: FxHashMap<Call, Arc<[Outcome]>>,
+    bytes: usize,
 }
 
 /// A [`RoutePredictor`] that uses the facts.
@@ -44,7 +48,16 @@ impl OutcomeCache {
             self.generation = index.generation();
             self.changed_at = self.changed_at.max(at);
             self.outcomes.clear();
+            self.bytes = 0;
         }
+    }
+
+    /// Frees the cache if it is larger than the usual calls of a node make it.
+    pub(super) fn trim(&mut self) {
+        if self.bytes >= MAX_CACHED_BYTES / 8 {
+            (self.outcomes, self.bytes) = Default::default();
+        }
+        self.outcomes.shrink_to_fit();
     }
 
     pub(super) fn outcomes(&mut self, index: &Index, call: &Call, as_of: Ktime) -> Arc<[Outcome]> {
@@ -57,13 +70,16 @@ impl OutcomeCache {
         if let Some(outcomes) = self.outcomes.get(call) {
             return Arc::clone(outcomes);
         }
-        if self.outcomes.len() >= MAX_CACHED_CALLS {
+        if self.bytes >= MAX_CACHED_BYTES {
             self.outcomes.clear();
+            self.bytes = 0;
         }
         let misses = index.count_misses();
         let outcomes: Arc<[Outcome]> = walk_mesh(index, call, as_of).into();
         // Do not cache an outcome for which facts were still missing.
         if index.count_misses() == misses {
+            let endpoints: usize = outcomes.iter().filter_map(list_next_hops).map(<[_]>::len).sum();
+            self.bytes += (1 + outcomes.len()) * ENTRY_BYTES + endpoints * ENDPOINT_BYTES;
             self.outcomes.insert(call.clone(), Arc::clone(&outcomes));
         }
         outcomes
@@ -130,6 +146,28 @@ impl RoutePredictor for FactsPredictor<'_> {
         outcomes.is_empty() || outcomes.iter().any(connects)
     }
 
+    fn find_sole_destination(&mut self, flow: &FlowView<'_>) -> Option<Endpoint> {
+        let called = flow.root.client.as_ref()?.socket.remote;
+        // The endpoints of a Service depend on the onward leg itself (`Circumstances`).
+        if matches!(self.index.address_owner(called.ip, flow.root.started_at()), AddressOwner::Service(_)) {
+            return None;
+        }
+        let (sent, mut sole) = (flow.root.first_from_client().map(|first| calls::client_bytes(&first.payload)), called);
+        for sends in [ClientBytes::Unknown].into_iter().chain(sent) {
+            let waits_for_payload = self.first_bytes && sends == ClientBytes::Unknown;
+            let outcomes = self.outcomes(flow, sends, None).filter(|outcomes| !outcomes.is_empty())?;
+            for outcome in outcomes.iter().filter(|outcome| !(waits_for_payload && outcome.path.source_sniffs)) {
+                for to in list_next_hops(outcome)? {
+                    if to.ip != called.ip {
+                        return None;
+                    }
+                    sole.port = if to.port == sole.port { sole.port } else { 0 };
+                }
+            }
+        }
+        Some(sole)
+    }
+
     fn expects_sni(&mut self, flow: &FlowView<'_>, to: Endpoint, seen: &str) -> bool {
         let sends =
             flow.root.first_from_client().map_or(ClientBytes::Unknown, |first| calls::client_bytes(&first.payload));
@@ -194,6 +232,17 @@ impl FactsPredictor<'_> {
     ) -> Option<Arc<[Outcome]>> {
         let call = calls::from_source(self.index, flow, sends, upstream)?;
         Some(self.cache.outcomes(self.index, &call, flow.root.started_at()))
+    }
+}
+
+/// Returns the addresses to which the source may connect in this outcome, or `None` if they are unknown.
+fn list_next_hops(outcome: &Outcome) -> Option<&[Endpoint]> {
+    let Some(hop) = &outcome.path.hop else { return Some(&[]) };
+    match &hop.to {
+        _ if !hop.via.is_empty() => Some(&hop.via),
+        HopTarget::OriginalDst(destination) => Some(std::slice::from_ref(destination)),
+        HopTarget::OneOf(endpoints) => Some(endpoints),
+        HopTarget::Unknown => None,
     }
 }
 

@@ -155,12 +155,12 @@ impl Classification {
     /// Returns the flow's record. If this record corrects an earlier record of the flow, `revises` has the class and
     /// reason of the earlier one.
     pub fn into_record(
-        self,
+        mut self: Box<Self>,
         index: &Index,
         flow: &FlowView<'_>,
         at: Ktime,
         revises: Option<(Class, Option<Reason>)>,
-    ) -> FlowRecord {
+    ) -> Box<FlowRecord> {
         let as_of = late_facts::lookup_time(index, flow);
         let inferred_port = inferred_port(index, flow, self.denied_port);
         let (client, server) = endpoints(flow, inferred_port.map(|(port, _)| port));
@@ -184,12 +184,16 @@ impl Classification {
                         deletions only in the namespaces that this node watches";
             EvidenceLine { kind: EvidenceKind::Unconfirmed, leg: LegKind::App, text: text.into() }
         });
-        let server = called_party(index, server, server_owner, self.service);
+        let server = called_party(index, server, server_owner, self.service.take());
         let assumption = find_assumption(index, &client, &server);
         let may_count_as_success = !matches!(self.verdict.class, Class::Rejected | Class::Undetermined);
         let no_success_line =
             success::doubt_success(flow, self.has_error_answer, root_kind(flow)).filter(|_| may_count_as_success);
-        FlowRecord {
+        self.evidence.extend(no_success_line);
+        self.evidence.extend(inferred_port_line);
+        self.evidence.extend(unseen_pod_line);
+        self.evidence.extend(assumption);
+        Box::new(FlowRecord {
             at,
             id: flow_id(flow),
             reporter: self.reporter,
@@ -213,14 +217,7 @@ impl Classification {
             bytes_received: flow.root.bytes_from_server().unwrap_or(0),
             syn_retransmits: flow.retransmits(),
             legs: leg_records(flow),
-            evidence: self
-                .evidence
-                .into_iter()
-                .chain(no_success_line)
-                .chain(inferred_port_line)
-                .chain(unseen_pod_line)
-                .chain(assumption)
-                .collect(),
+            evidence: self.evidence,
             drops: drop_summaries(flow),
             events_lost: flow.events_lost,
             proxy_logs: Vec::new(),
@@ -231,7 +228,7 @@ impl Classification {
             reads_dns: false,
             client,
             server,
-        }
+        })
     }
 }
 

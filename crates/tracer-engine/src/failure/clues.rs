@@ -93,6 +93,8 @@ pub(super) struct ClueTable {
     /// When the connections of each pod to istiod began to fail, and when one last did.
     without_istiod: HashMap<IpAddr, (Ktime, Ktime)>,
     inbound_clients: HashMap<IpAddr, BTreeMap<IpAddr, InboundClient>>,
+    /// The number of clients in `inbound_clients`.
+    inbound_client_count: usize,
     /// The sockets that `inbound_clients` counts.
     inbound_sockets: HashSet<Cookie>,
     /// When a connection with each address last opened, while any connection hangs.
@@ -110,7 +112,11 @@ const SPAN: Duration = Duration::from_secs(1);
 const MAX_CLUES_PER_POD: usize = 192;
 /// The largest number of keys in each map, and of clients for each pod.
 const MAX_KEYS: usize = 4096;
-const MAX_INBOUND_SOCKETS: usize = 1 << 20;
+/// While more pods than this have clues, each keeps a proportionally smaller number.
+const MANY_PODS: usize = 512;
+/// The limit for the clients of all pods together. One pod can fill half of what the others leave.
+const MAX_INBOUND_CLIENTS: usize = 65_536;
+const MAX_INBOUND_SOCKETS: usize = 400_000;
 const IDLE_SAMPLES: usize = 16;
 const RETENTION: Duration = Duration::from_mins(5);
 /// A server can have an idle timeout of many minutes, so its closes are kept longer than the other clues.
@@ -259,9 +265,10 @@ impl ClueTable {
             return;
         }
         let clients = self.inbound_clients.entry(local.ip).or_default();
-        if (clients.len() < MAX_KEYS || clients.contains_key(&remote.ip))
-            && self.inbound_sockets.insert(event.socket.cookie)
-        {
+        let is_known = clients.contains_key(&remote.ip);
+        let has_room = clients.len() < MAX_KEYS && clients.len() + self.inbound_client_count < MAX_INBOUND_CLIENTS;
+        if (is_known || has_room) && self.inbound_sockets.insert(event.socket.cookie) {
+            self.inbound_client_count += usize::from(!is_known);
             let open = clients.get(&remote.ip).map_or(0, |client| client.open) + 1;
             let (flow, is_on_this_node) = (view.flow, !view.is_alone);
             clients
@@ -353,6 +360,7 @@ impl ClueTable {
         if self.by_pod.len() >= MAX_KEYS && !self.by_pod.contains_key(&pod) {
             return;
         }
+        let max_clues = MAX_CLUES_PER_POD * MANY_PODS / self.by_pod.len().max(MANY_PODS);
         let clues = self.by_pod.entry(pod).or_default();
         let is_same = |other: &&mut Clue| {
             (other.kind, other.leg, other.peer) == (clue.kind, clue.leg, clue.peer)
@@ -364,10 +372,10 @@ impl ClueTable {
             same.count += clue.count;
             return;
         }
-        if clues.len() == MAX_CLUES_PER_POD {
+        if clues.len() >= max_clues {
             // Healthy closes are the most frequent clues, and go first.
             let is_dull = |clue: &Clue| matches!(clue.kind, ClueKind::Ended { is_open: false, .. });
-            clues.remove(clues.iter().take(MAX_CLUES_PER_POD / 2).position(is_dull).unwrap_or(0));
+            clues.remove(clues.iter().take(max_clues / 2).position(is_dull).unwrap_or(0));
         }
         clues.push_back(clue);
     }
@@ -376,6 +384,7 @@ impl ClueTable {
         let is_recent = |at: Ktime| now.since(at) < RETENTION;
         self.by_pod.retain(|_, clues| {
             clues.retain(|clue| is_recent(clue.last));
+            clues.shrink_to(2 * clues.len());
             !clues.is_empty()
         });
         let retention = if self.idle_closes.len() < MAX_KEYS / 2 { IDLE_RETENTION } else { RETENTION };
@@ -386,17 +395,24 @@ impl ClueTable {
             clients.retain(|_, client| client.open > 0 || now.since(client.closed_at) < RETENTION / 10);
             !clients.is_empty()
         });
+        self.inbound_client_count = self.inbound_clients.values().map(BTreeMap::len).sum();
         self.refusals.clear();
         self.last_stall = self.last_stall.filter(|at| is_recent(*at));
         self.alive.retain(|_, at| now.since(*at) < RETENTION / 10);
     }
 
+    pub(super) fn shrink(&mut self) {
+        self.inbound_sockets.shrink_to_fit();
+    }
+
     /// Returns the clues of all pods that overlap the time from `since` to `until`.
     pub(super) fn between(&self, since: Ktime, until: Ktime) -> impl Iterator<Item = (IpAddr, &Clue)> {
-        let all = self.by_pod.iter().flat_map(move |(pod, clues)| {
-            clues.iter().rev().take_while(move |clue| clue.noted + SPAN >= since).map(|clue| (*pod, clue))
-        });
-        all.filter(move |(_, clue)| clue.last >= since && clue.first <= until)
+        self.by_pod.iter().flat_map(move |(pod, clues)| overlapping(clues, since, until).map(|clue| (*pod, clue)))
+    }
+
+    /// Returns the clues of one pod that overlap the time from `since` to `until`.
+    pub(super) fn of_pod(&self, pod: IpAddr, since: Ktime, until: Ktime) -> impl Iterator<Item = &Clue> {
+        self.by_pod.get(&pod).into_iter().flat_map(move |clues| overlapping(clues, since, until))
     }
 
     /// Returns the server's idle timeout, if it has closed at least three connections after about this idle time.
@@ -433,6 +449,11 @@ impl ClueTable {
     pub(super) fn has_connected_since(&self, peer: IpAddr, since: Ktime) -> bool {
         self.alive.get(&peer).is_some_and(|at| *at >= since)
     }
+}
+
+fn overlapping(clues: &VecDeque<Clue>, since: Ktime, until: Ktime) -> impl Iterator<Item = &Clue> {
+    let recent = clues.iter().rev().take_while(move |clue| clue.noted + SPAN >= since);
+    recent.filter(move |clue| clue.last >= since && clue.first <= until)
 }
 
 fn has_room<K: std::hash::Hash + Eq, V>(map: &HashMap<K, V>, key: &K) -> bool {

@@ -65,6 +65,10 @@ impl FirstRequests {
         self.held.get(&flow).is_some_and(|held| matches!(held.0.sign, Sign::Answer(_)))
     }
 
+    pub(super) fn shrink(&mut self) {
+        self.held.shrink_to_fit();
+    }
+
     pub(super) fn sweep(&mut self, now: Ktime) {
         self.held.retain(|_, held| now.since(held.0.noticed) < MAX_HELD);
         self.recent.clear();

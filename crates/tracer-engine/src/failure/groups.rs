@@ -3,7 +3,7 @@
 use super::sign::{Sighting, Sign, Vantage};
 use crate::socket::{Close, FinSender, Payload, Reset, SocketEvent, Stall};
 use rustc_hash::FxHashMap;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 use tracer_istio::net::{Cookie, Endpoint, Ktime, Name, NetNs};
@@ -43,6 +43,8 @@ pub(super) struct GroupTable {
     by_netns: FxHashMap<NetNs, (usize, GroupId)>,
     /// The sockets whose stall is in a group, with the start of the stall and the latest news of it.
     hanging: FxHashMap<Cookie, (Ktime, Stall)>,
+    /// The groups whose first failure is a stall, by the socket of that failure.
+    stalled: BTreeSet<(Cookie, GroupId)>,
     serial: u64,
 }
 
@@ -53,6 +55,9 @@ const MAX_GROUPS_PER_NETNS: usize = 64;
 /// then groups that also leave out the host, up to these totals.
 const MAX_GROUPS_WITHOUT_CLIENT: usize = 96;
 const MAX_GROUPS_WITHOUT_HOST: usize = 128;
+/// While the table has this many groups, a network namespace can begin only `FEW_GROUPS` in a second.
+const MANY_GROUPS: usize = 8192;
+const FEW_GROUPS: usize = 4;
 const ANY_CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const MAX_HANGING: usize = 65_536;
 
@@ -87,6 +92,7 @@ impl GroupTable {
                 (seen.host, has_host, limit) = (None, false, MAX_GROUPS_WITHOUT_HOST);
             }
         }
+        let limit = if self.groups.len() < MANY_GROUPS { limit } else { FEW_GROUPS };
         let key = GroupKey::of(&seen);
         let own = self.collecting.get(&key).copied();
         let full = || (begun >= limit).then_some(newest);
@@ -107,8 +113,19 @@ impl GroupTable {
         (*count, *newest) = (*count + 1, id);
         self.collecting.insert(key, id);
         let (began, last) = (seen.noticed, seen.at);
-        self.groups
-            .insert(id, Group { seen, first_payload: first_payload().filter(|_| has_host), began, last, others: 0 });
+        self.insert(id, Group { seen, first_payload: first_payload().filter(|_| has_host), began, last, others: 0 });
+    }
+
+    fn insert(&mut self, id: GroupId, group: Group) {
+        if group.seen.stall.is_some() {
+            self.stalled.insert((group.seen.socket.cookie, id));
+        }
+        self.groups.insert(id, group);
+    }
+
+    pub(super) fn shrink(&mut self) {
+        self.hanging.shrink_to_fit();
+        self.collecting.shrink_to_fit();
     }
 
     /// Notes a further retransmission. Returns whether the stall is already in a group.
@@ -131,11 +148,10 @@ impl GroupTable {
         let is_by_peer =
             |close: &Close| close.first_fin == Some(FinSender::Peer) || close.reset == Some(Reset::Received);
         stall.heard += u32::from(close.is_some_and(is_by_peer));
-        let recent = self.groups.range_mut((since, 0)..).map(|(_, group)| &mut group.seen);
-        if let Some(seen) =
-            recent.filter(|seen| seen.stall.is_some()).find(|seen| seen.socket.cookie == event.socket.cookie)
-        {
-            seen.stall = Some(stall);
+        let cookie = event.socket.cookie;
+        let own = self.stalled.range((cookie, (since, 0))..).next().filter(|(own, _)| *own == cookie);
+        if let Some(group) = own.and_then(|(_, id)| self.groups.get_mut(id)) {
+            group.seen.stall = Some(stall);
         }
         // If the connection had payload after the stall began, it had recovered.
         close
@@ -150,6 +166,7 @@ impl GroupTable {
     /// Returns the next group that is due at `now`, and the time at which it became due.
     pub(super) fn pop_due(&mut self, now: Ktime) -> Option<(Ktime, Group)> {
         let (id, mut group) = self.groups.first_entry().filter(|entry| entry.key().0 <= now)?.remove_entry();
+        self.stalled.remove(&(group.seen.socket.cookie, id));
         let (key, netns) = (GroupKey::of(&group.seen), group.seen.socket.owner.netns);
         if self.collecting.get(&key) == Some(&id) {
             self.collecting.remove(&key);
@@ -166,6 +183,6 @@ impl GroupTable {
 
     pub(super) fn postpone(&mut self, group: Group, until: Ktime) {
         self.serial += 1;
-        self.groups.insert((until, self.serial), group);
+        self.insert((until, self.serial), group);
     }
 }

@@ -13,6 +13,8 @@ use tracer_istio::net::{Cookie, Endpoint, Ktime, NetNs};
 pub(super) struct PatienceTable {
     /// The history of each client and called address. Each network namespace has a share of its own.
     histories: FxHashMap<NetNs, HashMap<(IpAddr, Endpoint), History>>,
+    /// The number of histories in all network namespaces.
+    len: usize,
     /// The requests that were counted while they hung: the time of their report, and their number.
     counted: FxHashMap<Cookie, (Ktime, u64)>,
 }
@@ -39,6 +41,8 @@ struct GiveUp {
 
 const MAX_NAMESPACES: usize = 1024;
 const MAX_HISTORIES_PER_NETNS: usize = 1024;
+/// The limit for all network namespaces together. One of them can fill half of what the others leave.
+const MAX_HISTORIES: usize = 16_384;
 const MAX_COUNTED: usize = 65_536;
 const MAX_GIVE_UPS: usize = 16;
 /// A client that leaves sooner has cancelled its request.
@@ -60,7 +64,13 @@ impl PatienceTable {
         let (netns, key) = (seen.socket.owner.netns, (seen.client.ip, seen.server));
         let has_room = self.histories.len() < MAX_NAMESPACES || self.histories.contains_key(&netns);
         let own = has_room.then(|| self.histories.entry(netns).or_default())?;
-        (own.len() < MAX_HISTORIES_PER_NETNS || own.contains_key(&key)).then(|| own.entry(key).or_default())
+        if !own.contains_key(&key) {
+            if own.len() >= MAX_HISTORIES_PER_NETNS || own.len() + self.len >= MAX_HISTORIES {
+                return None;
+            }
+            self.len += 1;
+        }
+        Some(own.entry(key).or_default())
     }
 
     /// Notes an answer that came late.
@@ -155,8 +165,14 @@ impl PatienceTable {
                 history.longest_answer = history.longest_answer.filter(|(_, at)| now.since(*at) < answer_memory);
                 !history.give_ups.is_empty() || history.longest_answer.is_some()
             });
+            own.shrink_to_fit();
             !own.is_empty()
         });
+        self.len = self.histories.values().map(HashMap::len).sum();
+    }
+
+    pub(super) fn shrink(&mut self) {
+        self.counted.shrink_to_fit();
     }
 }
 

@@ -33,9 +33,8 @@ pub(super) fn rule_out_failed_connects(
     }
     let until = flow.root.closed_at().map_or(now, |closed| closed + SLACK);
     let has_clue = |is_wanted: fn(ClueKind) -> bool| {
-        clues.between(flow.root.started_at(), until).any(|(pod, clue)| {
-            (pod, clue.leg, clue.peer) == (client.local.ip, LegKind::Upstream, client.remote) && is_wanted(clue.kind)
-        })
+        let mut own = clues.of_pod(client.local.ip, flow.root.started_at(), until);
+        own.any(|clue| (clue.leg, clue.peer) == (LegKind::Upstream, client.remote) && is_wanted(clue.kind))
     };
     if has_clue(|kind| matches!(kind, ClueKind::ConnectFailed(_) | ClueKind::SynDropped))
         || !has_clue(|kind| matches!(kind, ClueKind::Ended { by: Side::Server, .. }))

@@ -8,13 +8,13 @@
 
 use super::leg::{FirstBytes, Leg, LegKey, LegSocket, Side};
 use super::role::{self, SocketRole};
-use super::sharded_map::ShardedMap;
+use super::sharded_map::{KeyedHasher, ShardedMap};
 use super::tunnels::AttemptEnd;
+use super::waiting::{LegMark, ProxyQueue};
 use super::{FlowTable, MAX_CONNECT_TIME, RoutePredictor, SocketState};
-use crate::socket::{ConnectError, Handshake, Payload, Socket, Transparency};
+use crate::socket::{ConnectError, Handshake, Payload, Socket, SocketChange, SocketEvent, Transparency};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
-use std::collections::hash_map::RandomState;
 use std::net::IpAddr;
 use std::time::Duration;
 use tracer_istio::net::{CgroupId, Endpoint, HBONE_PORT, Ktime, NetNs};
@@ -30,9 +30,8 @@ const MAX_WORKERS: usize = 256;
 /// Legs of which only one socket was seen.
 #[derive(Debug, Default)]
 pub(super) struct HalfLegs {
-    /// Legs by their handshake. A remote host chooses one of the handshake's two sequence numbers. The hash has a
-    /// random seed, so that the host cannot choose numbers that collide.
-    by_handshake: ShardedMap<Handshake, LegKey, RandomState>,
+    /// Legs by their handshake. A remote host chooses one of the handshake's two sequence numbers.
+    by_handshake: ShardedMap<Handshake, LegKey, KeyedHasher>,
     /// Legs whose handshake is unknown, by the client's address. `None` if several legs have the same address.
     by_client: FxHashMap<Endpoint, Option<LegKey>>,
 }
@@ -40,12 +39,6 @@ pub(super) struct HalfLegs {
 /// The state of a network namespace that contains a proxy.
 #[derive(Debug, Default)]
 pub(super) struct ProxyNetns {
-    /// Legs that the proxy accepted from the application, and that have no open upstream leg. They are the possible
-    /// parents of the proxy's next upstream leg.
-    captures: Vec<LegKey>,
-    /// Legs that the proxy accepted from other pods, and that have no open local leg. They are the possible parents of
-    /// the proxy's next local leg.
-    inbounds: Vec<LegKey>,
     /// The IDs of the proxy's threads. The user ID does not prove that a thread belongs to the proxy, because an
     /// application can have the same user ID. So a thread is added only when it seems to forward a connection that the
     /// proxy has accepted.
@@ -106,12 +99,16 @@ impl HalfLegs {
     pub(super) fn len(&self) -> usize {
         self.by_handshake.len() + self.by_client.len()
     }
+
+    pub(super) fn shrink(&mut self) {
+        self.by_handshake.shrink();
+        self.by_client.shrink_to_fit();
+    }
 }
 
 impl ProxyNetns {
-    /// Returns the accepted legs that are possible parents of a new client socket with this role.
-    fn waiting_legs(&mut self, role: SocketRole) -> &mut Vec<LegKey> {
-        if role == SocketRole::Local { &mut self.inbounds } else { &mut self.captures }
+    pub(super) fn shrink(&mut self) {
+        self.open_destinations.shrink_to_fit();
     }
 
     pub(super) fn add_open_destination(&mut self, destination: Endpoint) {
@@ -168,6 +165,13 @@ impl FlowTable {
         self.expect_onward_leg(other);
     }
 
+    /// Returns the leg that waits for this socket, if the event is the accept of a connection from this node.
+    pub(super) fn find_client_leg(&self, event: &SocketEvent) -> Option<LegKey> {
+        let SocketChange::Accepted { handshake: Some(handshake) } = event.change else { return None };
+        let leg = self.leg(self.half_legs.find_by_handshake(handshake)?)?;
+        (leg.server.is_none() && leg.provisional.is_none()).then_some(leg.key)
+    }
+
     /// Returns whether the legs `key` and `other`, which have one socket each, can be the same connection.
     fn can_merge(&self, key: LegKey, other: LegKey, side: Side) -> bool {
         let (Some(leg), Some(other)) = (self.leg(key), self.leg(other)) else { return false };
@@ -185,6 +189,7 @@ impl FlowTable {
 
     /// Moves the only socket of the leg `key` into the leg `other`, and removes the leg `key`.
     fn merge_legs(&mut self, key: LegKey, other: LegKey, side: Side, predictor: &mut impl RoutePredictor) {
+        self.stop_expecting(key);
         let Leg {
             client,
             server,
@@ -197,14 +202,11 @@ impl FlowTable {
             lost_before,
             retransmits_reported,
             ..
-        } = self.legs.remove(key.slot as usize);
+        } = *self.take_leg(key);
         let Some(socket) = (if side == Side::Client { client } else { server }) else { return };
-        self.sockets.insert(socket.socket.cookie, SocketState::Leg(other, side));
-        let Some(into) = self.leg_mut(other) else { return };
-        *into.socket_mut(side) = Some(socket);
-        into.syn_isn = into.syn_isn.or(syn_isn);
         self.connecting.extend(syn_isn.map(|client_isn| (client_isn, other)));
         let Some(into) = self.leg_mut(other) else { return };
+        into.syn_isn = into.syn_isn.or(syn_isn);
         into.ambiguous |= ambiguous;
         into.may_be_refused |= may_be_refused;
         into.unexplained |= unexplained;
@@ -212,15 +214,6 @@ impl FlowTable {
         into.retransmits_reported = into.retransmits_reported.max(retransmits_reported);
         into.children.extend(children.iter().copied());
         into.parent = into.parent.or(parent);
-        // The capture rules exempt the proxy, so a captured client is an application, whatever its user seemed to be.
-        if let (Some(client), Some(server), None) = (&mut into.client, &into.server, into.parent)
-            && (client.role, server.role) == (SocketRole::Proxy, SocketRole::Capture)
-        {
-            client.role = SocketRole::App;
-        }
-        if let Some(leg) = self.legs.get(other.slot as usize) {
-            self.half_legs.remove(leg);
-        }
         for child in children {
             if let Some(leg) = self.leg_mut(child) {
                 leg.parent = Some(other);
@@ -229,7 +222,31 @@ impl FlowTable {
         if let Some(leg) = parent.and_then(|parent| self.leg_mut(parent)) {
             leg.children.iter_mut().filter(|child| **child == key).for_each(|child| *child = other);
         }
-        self.verify_parent(other, predictor);
+        self.complete_leg(other, socket, side, predictor);
+    }
+
+    /// Gives a leg its second socket.
+    pub(super) fn complete_leg(
+        &mut self,
+        key: LegKey,
+        socket: LegSocket,
+        side: Side,
+        predictor: &mut impl RoutePredictor,
+    ) {
+        self.waiting.note_change(key);
+        self.sockets.insert(socket.socket.cookie, SocketState::Leg(key, side));
+        let Some(into) = self.leg_mut(key) else { return };
+        *into.socket_mut(side) = Some(socket);
+        // The capture rules exempt the proxy, so a captured client is an application, whatever its user seemed to be.
+        if let (Some(client), Some(server), None) = (&mut into.client, &into.server, into.parent)
+            && (client.role, server.role) == (SocketRole::Proxy, SocketRole::Capture)
+        {
+            client.role = SocketRole::App;
+        }
+        if let Some(leg) = self.legs.get(key.slot as usize) {
+            self.half_legs.remove(leg);
+        }
+        self.verify_parent(key, predictor);
     }
 }
 
@@ -262,6 +279,7 @@ impl FlowTable {
     /// Forgets the proxy of a network namespace that belongs to another pod now.
     pub(super) fn forget_proxy(&mut self, netns: NetNs) {
         let Some(proxy) = self.proxies.remove(&netns) else { return };
+        self.waiting.remove_proxy(netns);
         for ip in proxy.ips {
             if self.pods.get(&ip) == Some(&netns) {
                 self.pods.remove(&ip);
@@ -348,37 +366,37 @@ impl FlowTable {
 
     /// Adds an accepted leg to the possible parents of the proxy's next connections.
     pub(super) fn expect_onward_leg(&mut self, key: LegKey) {
-        let Some(server) = self.leg(key).and_then(|leg| leg.server.as_ref()) else { return };
-        let (netns, adopted) = (server.socket.owner.netns, server.adopted);
-        let Some(onward_role) = onward_role(server) else { return };
-        let waiting = self.proxies.entry(netns).or_default().waiting_legs(onward_role);
-        if !adopted && !waiting.contains(&key) {
-            waiting.push(key);
+        let is_new = |leg: &&Leg| leg.server.as_ref().is_some_and(|server| !server.adopted);
+        if let Some(queue) = self.leg(key).filter(is_new).and_then(ProxyQueue::of_accepted) {
+            self.waiting.insert(queue, key);
         }
     }
 
     /// Finds the accepted leg for which a proxy opened the leg `key`, and makes it the parent of `key`.
     pub(super) fn find_parent(&mut self, key: LegKey, predictor: &mut impl RoutePredictor) {
         let Some(client) = self.leg(key).and_then(|leg| leg.client.as_ref()) else { return };
-        let (netns, role, started_at) = (client.socket.owner.netns, client.role, client.started_at);
-        let tid = client.socket.owner.tid;
-        let waiting = std::mem::take(self.proxies.entry(netns).or_default().waiting_legs(role));
-        let is_candidate = |parent: &LegKey| self.may_be_parent(*parent, key, predictor);
-        let candidates: SmallVec<[LegKey; 4]> = waiting.iter().copied().filter(is_candidate).collect();
-        let is_open = self.leg(key).is_some_and(Leg::is_open);
-        let proxy = self.proxies.entry(netns).or_default();
-        *proxy.waiting_legs(role) = waiting;
-        if !candidates.is_empty() || started_at < self.limits.proxies_known_from {
-            proxy.add_worker(tid);
+        let (owner, role, started_at) = (client.socket.owner, client.role, client.started_at);
+        self.file_waiting(ProxyQueue::new(owner.netns, role), predictor);
+        let Some((leg, client)) = self.leg(key).and_then(|leg| Some((leg, leg.client.as_ref()?))) else { return };
+        let is_refused = role == SocketRole::Local && leg.connect_error() == Some(ConnectError::Refused);
+        let (mark, is_open) = (if is_refused { LegMark::MayBeRefused } else { LegMark::Ambiguous }, leg.is_open());
+        let found = self.find_possible_parents((key, client), mark, predictor);
+        let is_orphan = found.legs.is_empty() && !found.is_doubtful;
+        let unexplained = if is_orphan || found.is_guess { self.find_unexplained(client) } else { SmallVec::new() };
+        let proxy = self.proxies.entry(owner.netns).or_default();
+        if !is_orphan || started_at < self.limits.proxies_known_from {
+            proxy.add_worker(owner.tid);
         }
-        // An accepted leg that is marked as ambiguous does not become the parent, even if it is the only candidate. The
-        // mark means that the accepted leg may be the true parent of an earlier onward leg. In that case the proxy has
-        // already forwarded the accepted leg, and the new leg `key` belongs to another flow.
-        let is_certain = |parent: LegKey| self.leg(parent).is_some_and(|leg| !leg.ambiguous);
-        match candidates[..] {
-            [parent] if is_certain(parent) => {
+        for leg in unexplained {
+            self.mark_leg(leg, LegMark::Unexplained);
+        }
+        match found.legs[..] {
+            // An accepted leg that is marked as ambiguous does not become the parent, even if it is the only candidate.
+            // The mark means that the accepted leg may be the true parent of an earlier onward leg. In that case the
+            // proxy has already forwarded the accepted leg, and the new leg `key` belongs to another flow.
+            [parent] if !found.is_doubtful => {
                 if is_open {
-                    self.proxies.entry(netns).or_default().waiting_legs(role).retain(|waiting| *waiting != parent);
+                    self.stop_expecting(parent);
                 }
                 if let Some(parent) = self.leg_mut(parent) {
                     parent.children.push(key);
@@ -386,29 +404,12 @@ impl FlowTable {
                 if let Some(leg) = self.leg_mut(key) {
                     leg.parent = Some(parent);
                 }
+                self.waiting.note_change(parent);
                 self.verify_parent(key, predictor);
                 self.schedule(key, started_at + self.limits.verdict_deadline);
             }
-            [] => {
-                let waiting = self.proxies.entry(netns).or_default().waiting_legs(role).clone();
-                let client = self.leg(key).and_then(|leg| leg.client.as_ref()).map(|client| client.socket);
-                for accepted in waiting {
-                    if let Some(leg) = self.leg_mut(accepted) {
-                        let may_fit = client.is_none_or(|client| has_same_client(leg, &client));
-                        leg.unexplained |= may_fit && leg.started_at() <= started_at;
-                    }
-                }
-            }
-            _ => {
-                let error = self.leg(key).and_then(Leg::connect_error);
-                let is_refused = role == SocketRole::Local && error == Some(ConnectError::Refused);
-                for ambiguous in candidates.into_iter().chain([key]) {
-                    if let Some(leg) = self.leg_mut(ambiguous) {
-                        leg.ambiguous = true;
-                        leg.may_be_refused |= is_refused;
-                    }
-                }
-            }
+            _ if is_orphan => {}
+            _ => found.legs.into_iter().chain([key]).for_each(|leg| self.mark_leg(leg, mark)),
         }
     }
 
@@ -429,12 +430,12 @@ impl FlowTable {
         }
         if let Some(parent) = self.leg_mut(parent) {
             parent.children.retain(|child| *child != key);
-            parent.ambiguous = true;
         }
         if let Some(leg) = self.leg_mut(key) {
             leg.parent = None;
-            leg.ambiguous = true;
         }
+        self.mark_leg(parent, LegMark::Ambiguous);
+        self.mark_leg(key, LegMark::Ambiguous);
     }
 
     /// Adds the parent of the ended leg `key` to the possible parents again, because the proxy may retry with a new
@@ -447,16 +448,15 @@ impl FlowTable {
 
     /// Reverts [`Self::expect_onward_leg`].
     pub(super) fn stop_expecting(&mut self, key: LegKey) {
-        let Some(server) = self.leg(key).and_then(|leg| leg.server.as_ref()) else { return };
-        let netns = server.socket.owner.netns;
-        let Some(onward_role) = onward_role(server) else { return };
-        if let Some(proxy) = self.proxies.get_mut(&netns) {
-            proxy.waiting_legs(onward_role).retain(|waiting| *waiting != key);
+        if let Some(queue) = self.leg(key).and_then(ProxyQueue::of_accepted) {
+            self.waiting.remove(queue, key);
         }
     }
 
     /// Returns whether the proxy may have opened the leg `child` in order to forward the accepted leg `parent`.
-    fn may_be_parent(&self, parent: LegKey, child: LegKey, predictor: &mut impl RoutePredictor) -> bool {
+    ///
+    /// In a burst, one answer stands for a group of legs. So `FlowTable::hash_kind` must cover all that this reads.
+    pub(super) fn may_be_parent(&self, parent: LegKey, child: LegKey, predictor: &mut impl RoutePredictor) -> bool {
         if self.root_of(parent) == child {
             return false;
         }
@@ -507,7 +507,7 @@ impl FlowTable {
 
 /// Returns the role of the socket that a proxy opens to forward the `accepted` connection. Returns `None` if the proxy
 /// opens none, or if the accepted connection is a tunnel, which carries many connections.
-fn onward_role(accepted: &LegSocket) -> Option<SocketRole> {
+pub(super) fn onward_role(accepted: &LegSocket) -> Option<SocketRole> {
     match accepted.role {
         SocketRole::Capture => Some(SocketRole::Proxy),
         SocketRole::Inbound if accepted.socket.local.port != HBONE_PORT => Some(SocketRole::Local),
@@ -517,15 +517,19 @@ fn onward_role(accepted: &LegSocket) -> Option<SocketRole> {
 
 /// Returns whether a proxy can have opened the socket `onward` for the client of this accepted leg. ztunnel and a sidecar
 /// in the mode TPROXY connect to the application from the client's address. For all other sockets, returns `true`.
-fn has_same_client(accepted: &Leg, onward: &Socket) -> bool {
-    let has_client_ip = role::has_ztunnel_mark(onward) || onward.owner.transparency == Transparency::SidecarToApp;
-    let is_local = |server: &LegSocket| server.role == SocketRole::Inbound && has_client_ip;
+pub(super) fn has_same_client(accepted: &Leg, onward: &Socket) -> bool {
+    let is_local = |server: &LegSocket| server.role == SocketRole::Inbound && has_client_ip(onward);
     accepted.server.as_ref().is_none_or(|server| !is_local(server) || server.socket.remote.ip == onward.local.ip)
+}
+
+/// Returns whether a proxy's socket to the application has the address of the client.
+pub(super) fn has_client_ip(onward: &Socket) -> bool {
+    role::has_ztunnel_mark(onward) || onward.owner.transparency == Transparency::SidecarToApp
 }
 
 /// Returns whether the proxy had answered this accepted leg by `time`. If so, the proxy had already handled the
 /// request, and a connection that it opens at `time` is for another request.
-fn was_answered(parent: &Leg, time: Ktime) -> bool {
+pub(super) fn was_answered(parent: &Leg, time: Ktime) -> bool {
     // A proxy sends its part of the TLS handshake and its HTTP/2 SETTINGS before it opens the onward leg, so these
     // payloads do not count as an answer.
     let is_greeting =

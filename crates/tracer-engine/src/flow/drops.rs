@@ -5,7 +5,7 @@
 use super::leg::{Leg, LegSocket};
 use crate::socket::{DroppedSegment, Segment};
 use smallvec::SmallVec;
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 use tracer_istio::net::{Cookie, Endpoint, Ktime, Name};
 
@@ -45,13 +45,16 @@ pub(super) struct DropTable {
     drops: HashMap<DropKey, ConnectionDrops>,
     /// The keys of `drops` by age.
     order: VecDeque<(Ktime, DropKey)>,
-    /// Dropped SYNs, each as a deadline and the client's initial sequence number, sorted by deadline. If no socket on
-    /// this node matches the SYN by the deadline, the SYN gets a record of its own.
-    unmatched_syns: VecDeque<(Ktime, u32)>,
+    /// Dropped SYNs, as the client's initial sequence number, by deadline and serial number. If no socket on this
+    /// node matches the SYN by the deadline, the SYN gets a record of its own.
+    unmatched_syns: BTreeMap<(Ktime, u64), u32>,
+    last_serial: u64,
     /// Unanswered connection attempts that have left the flow table, by the client's initial sequence number. A SYN can wait in a
     /// queue until ARP finds the next hop's MAC address, so the kernel may drop the SYN seconds after the attempt was
     /// reported. The table ignores such late drops.
     finished_attempts: HashMap<u32, Ktime>,
+    /// The keys of `finished_attempts` by age.
+    finished_order: VecDeque<u32>,
 }
 
 /// How long a drop is kept. This time exceeds the kernel's default timeout for a connection attempt.
@@ -91,9 +94,8 @@ impl DropTable {
         if self.drops.len() > entries_before {
             self.order.push_back((*at, key));
             if let Segment::Syn { client_isn } = segment {
-                let deadline = *at + patience;
-                let position = self.unmatched_syns.partition_point(|(other, _)| *other <= deadline);
-                self.unmatched_syns.insert(position, (deadline, *client_isn));
+                self.last_serial += 1;
+                self.unmatched_syns.insert((*at + patience, self.last_serial), *client_isn);
             }
         }
     }
@@ -123,12 +125,7 @@ impl DropTable {
         let unanswered = leg.client.as_ref().filter(|client| client.established_at.is_none());
         if let (Some(client), Some(client_isn)) = (unanswered, leg.client_isn()) {
             let ended = client.failure.map_or(client.started_at, |failure| failure.at);
-            if self.finished_attempts.len() >= MAX_ENTRIES {
-                self.finished_attempts.retain(|_, at| ended.since(*at) < MAX_QUEUE_TIME);
-            }
-            if self.finished_attempts.len() < MAX_ENTRIES {
-                self.finished_attempts.insert(client_isn, ended);
-            }
+            self.add_finished(client_isn, ended);
         }
         if self.drops.is_empty() {
             return;
@@ -140,15 +137,33 @@ impl DropTable {
         }
     }
 
+    fn add_finished(&mut self, client_isn: u32, ended: Ktime) {
+        if self.finished_order.len() >= MAX_ENTRIES {
+            let Self { finished_attempts, finished_order, .. } = self;
+            let is_old = |isn: &mut u32| finished_attempts.get(isn).is_none_or(|at| ended.since(*at) >= MAX_QUEUE_TIME);
+            let Some(oldest) = finished_order.pop_front_if(is_old) else { return };
+            finished_attempts.remove(&oldest);
+        }
+        if self.finished_attempts.insert(client_isn, ended).is_none() {
+            self.finished_order.push_back(client_isn);
+        }
+    }
+
+    pub(super) fn shrink(&mut self) {
+        self.drops.shrink_to_fit();
+        self.order.shrink_to_fit();
+    }
+
     pub(super) fn next_due(&self) -> Option<Ktime> {
-        self.unmatched_syns.front().map(|(at, _)| *at)
+        self.unmatched_syns.first_key_value().map(|((at, _), _)| *at)
     }
 
     /// Removes and returns the first entry of `unmatched_syns`, if its deadline has passed. The SYN may have matched a
     /// socket in the meantime, so the caller must check whether the SYN still needs a record.
     pub(super) fn pop_unmatched_syn(&mut self, now: Ktime) -> Option<(Ktime, u32)> {
-        self.unmatched_syns.front().filter(|(at, _)| *at <= now)?;
-        self.unmatched_syns.pop_front()
+        let ((at, _), client_isn) =
+            self.unmatched_syns.first_entry().filter(|first| first.key().0 <= now)?.remove_entry();
+        Some((at, client_isn))
     }
 
     pub(super) fn of_handshake(&self, client_isn: u32) -> Option<&ConnectionDrops> {

@@ -8,7 +8,7 @@ use super::{FlowTable, MAX_WAIT_FOR_FACTS};
 use crate::socket::{Close, ConnectError, Handshake, Payload, Reset, Socket};
 use smallvec::SmallVec;
 use std::net::IpAddr;
-use tracer_istio::net::Ktime;
+use tracer_istio::net::{Ktime, NetNs};
 
 /// The key of a leg in the `FlowTable`. `serial` is never reused, so the key of a removed leg finds nothing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -28,6 +28,8 @@ pub enum Side {
 #[derive(Debug)]
 pub struct Leg {
     pub(super) key: LegKey,
+    /// The network namespace of the socket that was seen first. The leg counts towards its share of the memory.
+    pub(super) netns: NetNs,
     pub client: Option<LegSocket>,
     pub server: Option<LegSocket>,
     pub handshake: Option<Handshake>,

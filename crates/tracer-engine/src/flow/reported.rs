@@ -108,7 +108,9 @@ impl FlowTable {
             self.reported[index as usize].verdict = verdict;
             index
         } else {
-            ended.extend(self.evict_if_full());
+            if self.reported.len() >= self.max_open_flows() {
+                ended.extend(self.evict());
+            }
             if let Some((netns, destination)) = reported.captured {
                 self.proxies.entry(netns).or_default().add_open_destination(destination);
             }
@@ -153,12 +155,24 @@ impl FlowTable {
         reported
     }
 
-    /// Evicts one flow if too many are open. Without this limit, flows whose close event was lost could stay in the
-    /// table forever.
-    fn evict_if_full(&mut self) -> Option<EndedFlow> {
-        if self.reported.len() < self.limits.max_open {
-            return None;
+    /// Moves the open flows together if they fill only a small part of their table, which frees the rest of it.
+    pub(super) fn compact_reported(&mut self) {
+        if self.reported.len() > self.reported.capacity() / 4 {
+            return;
         }
+        let Self { reported, sockets, legs, .. } = self;
+        reported.compact(|flow, _, index| {
+            match flow.root.and_then(|root| legs.get_mut(root.slot as usize)) {
+                Some(root) => root.provisional = Some(index as u32),
+                None => sockets.insert(flow.cookie, SocketState::Reported(index as u32)),
+            }
+            true
+        });
+        self.eviction_cursor = 0;
+    }
+
+    /// Evicts one open flow. Without eviction, flows whose close event was lost could stay in the table forever.
+    pub(super) fn evict(&mut self) -> Option<EndedFlow> {
         let indexes = (self.eviction_cursor..self.eviction_cursor + self.reported.capacity())
             .map(|i| i % self.reported.capacity().max(1));
         let index = indexes.into_iter().find(|index| self.reported.contains(*index))?;
@@ -166,9 +180,9 @@ impl FlowTable {
         let reported = self.remove_reported(index as u32);
         if let Some(root) = reported.root {
             self.remove_legs(root, None);
-        } else {
-            let ReportedFlow { role, side, serial: flow, is_adopted, .. } = reported;
-            self.sockets.insert(reported.cookie, SocketState::Detached { role, side, flow, is_adopted });
+        }
+        if reported.root.is_none() || self.has_socket(reported.cookie) {
+            self.sockets.insert(reported.cookie, SocketState::Shed);
         }
         Some(reported.end(reported.opened_at, EndReason::Evicted, None))
     }
@@ -185,12 +199,14 @@ impl FlowTable {
             next += 1;
             self.stop_expecting(key);
             let Some(_) = self.leg(key) else { continue };
-            let leg = self.legs.remove(key.slot as usize);
+            let leg = self.take_leg(key);
             self.drops.remove_leg(&leg);
             if let Some(client_isn) = leg.syn_isn.filter(|client_isn| self.connecting.get(client_isn) == Some(&key)) {
                 self.connecting.remove(&client_isn);
             }
-            self.half_legs.remove(&leg);
+            if leg.client.is_none() || leg.server.is_none() || leg.handshake.is_none() {
+                self.half_legs.remove(&leg);
+            }
             keys.extend(leg.children.iter().copied());
             self.release_sockets(&leg, root.serial, reported.filter(|_| key == root));
         }

@@ -2,7 +2,7 @@
 //! doubling its size would take a third of a second. During this time, the kernel's ring buffer would not be read.
 
 use hashbrown::HashTable;
-use std::hash::{BuildHasher, Hash};
+use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 
 const SHARDS: usize = 256;
 /// The shard is selected by bits 40 to 47 of a key's hash. These bits are in the middle of the hash, because
@@ -12,6 +12,7 @@ const SHARD_SHIFT: u32 = 40;
 pub(super) struct ShardedMap<K, V, S> {
     hasher: S,
     shards: Box<[HashTable<(K, V)>]>,
+    len: usize,
 }
 
 impl<K: Eq + Hash, V, S: BuildHasher> ShardedMap<K, V, S> {
@@ -21,13 +22,14 @@ impl<K: Eq + Hash, V, S: BuildHasher> ShardedMap<K, V, S> {
     }
 
     pub(super) fn insert(&mut self, key: K, value: V) {
-        let Self { hasher, shards } = self;
+        let Self { hasher, shards, len } = self;
         let hash = hasher.hash_one(&key);
         let shard = &mut shards[shard_index(hash)];
         match shard.find_mut(hash, |(known, _)| *known == key) {
             Some((_, known)) => *known = value,
             None => {
                 shard.insert_unique(hash, (key, value), |(key, _)| hasher.hash_one(key));
+                *len += 1;
             }
         }
     }
@@ -35,24 +37,77 @@ impl<K: Eq + Hash, V, S: BuildHasher> ShardedMap<K, V, S> {
     pub(super) fn remove(&mut self, key: &K) -> Option<V> {
         let hash = self.hasher.hash_one(key);
         let found = self.shards[shard_index(hash)].find_entry(hash, |(known, _)| known == key).ok()?;
+        self.len -= 1;
         Some(found.remove().0.1)
     }
 
     pub(super) fn len(&self) -> usize {
-        self.shards.iter().map(HashTable::len).sum()
+        self.len
+    }
+
+    pub(super) fn retain(&mut self, keep: impl Fn(&V) -> bool) {
+        self.shards.iter_mut().for_each(|shard| shard.retain(|(_, value)| keep(value)));
+        self.len = self.shards.iter().map(HashTable::len).sum();
+    }
+
+    /// Shrinks the shards that are mostly empty.
+    pub(super) fn shrink(&mut self) {
+        let Self { hasher, shards, .. } = self;
+        for shard in shards {
+            shard.shrink_to(2 * shard.len(), |(key, _)| hasher.hash_one(key));
+        }
     }
 }
 
 impl<K, V, S: Default> Default for ShardedMap<K, V, S> {
     fn default() -> Self {
-        Self { hasher: S::default(), shards: (0..SHARDS).map(|_| HashTable::new()).collect() }
+        Self { hasher: S::default(), shards: (0..SHARDS).map(|_| HashTable::new()).collect(), len: 0 }
     }
 }
 
 impl<K, V, S> std::fmt::Debug for ShardedMap<K, V, S> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let sizes = self.shards.iter().map(HashTable::len);
-        f.debug_struct("ShardedMap").field("len", &sizes.sum::<usize>()).finish_non_exhaustive()
+        f.debug_struct("ShardedMap").field("len", &self.len).finish_non_exhaustive()
+    }
+}
+
+/// A hasher for a few numbers that a remote host can choose. Its keys are random, so the host cannot choose numbers that
+/// collide. It takes a fraction of the time of the standard hasher.
+#[derive(Clone, Copy)]
+pub(super) struct KeyedHasher {
+    state: u64,
+    factor: u64,
+}
+
+impl Default for KeyedHasher {
+    fn default() -> Self {
+        let random = RandomState::new();
+        Self { state: random.hash_one(0), factor: random.hash_one(1) | 1 }
+    }
+}
+
+impl BuildHasher for KeyedHasher {
+    type Hasher = Self;
+
+    fn build_hasher(&self) -> Self {
+        *self
+    }
+}
+
+impl Hasher for KeyedHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|byte| self.write_u32((*byte).into()));
+    }
+
+    fn write_u32(&mut self, number: u32) {
+        let product = u128::from(self.state ^ u64::from(number)) * u128::from(self.factor);
+        self.state = product as u64 ^ (product >> 64) as u64;
+    }
+
+    fn finish(&self) -> u64 {
+        let mut last = *self;
+        last.write_u32(0);
+        last.state
     }
 }
 

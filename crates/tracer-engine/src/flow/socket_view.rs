@@ -54,6 +54,7 @@ impl FlowTable {
             SocketState::Detached { role, side, flow, is_adopted } => {
                 Some(SocketView { role, side, flow, verdict: None, is_primary: false, is_alone: false, is_adopted })
             }
+            SocketState::Shed => None,
         }
     }
 
@@ -62,7 +63,7 @@ impl FlowTable {
         match *self.sockets.get(&cookie)? {
             SocketState::Leg(key, _) => self.leg(key)?.first_from_client().map(|first| &first.payload),
             SocketState::Reported(index) => self.reported.get(index as usize)?.first_payload.as_deref(),
-            SocketState::Detached { .. } => None,
+            SocketState::Detached { .. } | SocketState::Shed => None,
         }
     }
 }

@@ -3,6 +3,7 @@
 
 mod ambient;
 mod answers;
+mod bursts;
 mod correlation;
 mod demo;
 mod drain;
@@ -16,6 +17,8 @@ mod lab;
 mod late_facts;
 mod lifecycle;
 mod lookups;
+mod loads;
+mod memory;
 mod meshes;
 mod network_policy;
 mod new_pods;

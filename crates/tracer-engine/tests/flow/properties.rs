@@ -151,7 +151,7 @@ proptest! {
 
     #[test]
     fn never_panics_or_reports_a_flow_twice(inputs in proptest::collection::vec(input(), 1..120)) {
-        let mut engine = Engine::new(EngineConfig { max_open_flows: 4, max_undecided: 12, ..EngineConfig::default() });
+        let mut engine = Engine::new(EngineConfig::default());
         let mut records = Vec::new();
         for delta in cluster().deltas() {
             engine.handle(Input::Facts { at: Ktime(1), delta }, &mut |record| records.push(record));
@@ -186,6 +186,7 @@ fn input() -> impl Strategy<Value = Input> {
         30 => event().prop_map(Input::Socket),
         3 => (1u64..9_000).prop_map(|ms| Input::Tick(Ktime(ms * 1_000_000))),
         1 => (1u64..9_000, 1u64..9).prop_map(|(ms, count)| Input::Lost { at: Ktime(ms * 1_000_000), count }),
+        2 => (0u64..30_000).prop_map(|flow_memory| Input::Trim { flow_memory }),
         4 => dropped().prop_map(Input::Dropped),
         1 => dropped().prop_map(|DroppedSegment { at, reason, source, destination, .. }| {
             Input::DropCount(DropCount { at, reason, between: Some((source.ip, destination.ip)), count: 3 })

@@ -64,7 +64,7 @@ impl Wire {
     }
 
     pub(crate) fn connect(&mut self, from: Process, to: Endpoint) -> Connection {
-        self.port += 1;
+        self.port = self.port.checked_add(1).unwrap_or(32_768);
         self.connect_from(from, Endpoint::new(from.ip, self.port), to)
     }
 

@@ -50,6 +50,7 @@ pub(super) enum TapeLine<'a> {
         count: u64,
     },
     Blind(bool),
+    Trim(u64),
     Clock(Timestamp),
     /// The last line of a complete tape, with the number of inputs before it.
     End {
@@ -75,6 +76,7 @@ impl<'a> From<&'a TapeInput> for TapeLine<'a> {
             TapeInput::Tick(at) => TapeLine::Tick(at.0),
             TapeInput::Lost { at, count } => TapeLine::Lost { at: at.0, count: *count },
             TapeInput::Blind(is_blind) => TapeLine::Blind(*is_blind),
+            TapeInput::Trim { flow_memory } => TapeLine::Trim(*flow_memory),
             TapeInput::Clock(boot) => TapeLine::Clock(*boot),
         }
     }
@@ -100,6 +102,7 @@ impl TapeLine<'_> {
             TapeLine::Tick(at) => TapeInput::Tick(Ktime(at)),
             TapeLine::Lost { at, count } => TapeInput::Lost { at: Ktime(at), count },
             TapeLine::Blind(is_blind) => TapeInput::Blind(is_blind),
+            TapeLine::Trim(flow_memory) => TapeInput::Trim { flow_memory },
             TapeLine::Clock(boot) => TapeInput::Clock(boot),
             TapeLine::End { inputs } => return Err(inputs),
         })

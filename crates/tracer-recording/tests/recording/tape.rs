@@ -52,6 +52,7 @@ static RECORDED: LazyLock<(Vec<u8>, Vec<TapeInput>)> = LazyLock::new(|| {
     inputs.extend(drops().map(TapeInput::Kernel));
     inputs.push(TapeInput::Tick(Ktime(u64::MAX)));
     inputs.push(TapeInput::Lost { at, count: 3 });
+    inputs.push(TapeInput::Trim { flow_memory: 256 << 20 });
     inputs.push(TapeInput::Clock("2026-11-23T10:00:07Z".parse().expect("a time")));
     (tape(&inputs), inputs)
 });

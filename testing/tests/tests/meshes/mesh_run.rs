@@ -433,6 +433,7 @@ fn is_visible_to(input: &TapeInput, on_node: &[&PodNetns], pods: &[PodNetns]) ->
         | TapeInput::Cluster { .. }
         | TapeInput::Tick(_)
         | TapeInput::Blind(_)
+        | TapeInput::Trim { .. }
         | TapeInput::Clock(_)
         | TapeInput::Lost { .. } => true,
     }

@@ -10,6 +10,7 @@ use super::labels::{
     self, AttributionLabels, ByteLabels, DropLabels, FailureLabels, FlowLabels, LabelValue, MetricLabels,
     OverflowLabels, PeerLabels, ReasonLabels, RejectionLabels, ResetLabels, RevisionLabels, RouteLabels,
 };
+use super::shortcuts::{RecentSeries, SeriesList};
 use prometheus_client::encoding::{EncodeLabelSet, EncodeMetric};
 use prometheus_client::metrics::TypedMetric;
 use prometheus_client::metrics::counter::Counter;
@@ -17,6 +18,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
+use rustc_hash::FxHashMap;
 use std::any::Any;
 use std::collections::HashMap;
 use std::fmt::Debug;
@@ -60,7 +62,14 @@ pub struct FlowMetrics {
     attributions: Family<AttributionLabels, Counter>,
     contradictions: Family<ReasonLabels, Counter>,
     revised: Family<RevisionLabels, Counter>,
-    open_flows: HashMap<FlowId, OpenFlowGuard>,
+    open_flows: FxHashMap<FlowId, OpenFlowGuard>,
+    recent: RecentSeries,
+    known_connect: SeriesList<(Reporter, Class), Histogram>,
+    known_open: SeriesList<(Reporter, Class), Gauge>,
+    /// The counters of sent and of received bytes.
+    known_bytes: SeriesList<(Reporter, Class), [Counter; 2]>,
+    /// The key is the number of the end, and the result.
+    known_attributions: SeriesList<(usize, &'static str), Counter>,
     /// Time of the last removal of idle series.
     expired: Ktime,
 }
@@ -149,7 +158,12 @@ impl FlowMetrics {
             attributions,
             contradictions,
             revised,
-            open_flows: HashMap::new(),
+            open_flows: FxHashMap::default(),
+            recent: RecentSeries::default(),
+            known_connect: SeriesList::default(),
+            known_open: SeriesList::default(),
+            known_bytes: SeriesList::default(),
+            known_attributions: SeriesList::default(),
             expired: Ktime::default(),
         }
     }
@@ -167,6 +181,10 @@ impl FlowMetrics {
 
     /// Removes the evicted series from their families.
     fn evict(&mut self, at: Ktime) {
+        if self.budget.evicted.is_empty() {
+            return;
+        }
+        self.recent.clear();
         let Self { budget, flows, rejections, failures, drops, overflows, syn_retransmits, .. } = self;
         for labels in budget.take_evicted() {
             flows.evict(&labels, at, budget);
@@ -178,12 +196,18 @@ impl FlowMetrics {
         }
     }
 
+    /// Frees the memory of flows that have ended.
+    pub fn shrink(&mut self) {
+        self.open_flows.shrink_to(2 * self.open_flows.len());
+    }
+
     /// Removes idle series once a minute.
     pub fn tick(&mut self, now: Ktime) {
         if now.since(self.expired) < EXPIRE_INTERVAL {
             return;
         }
         self.expired = now;
+        self.recent.clear();
         let before = Ktime(now.0.saturating_sub(IDLE.as_nanos() as u64));
         self.flows.expire(before, &mut self.budget);
         self.rejections.expire(before, &mut self.budget);
@@ -210,35 +234,48 @@ impl FlowMetrics {
             // A flow is counted once, with its first verdict.
             return;
         }
-        let at = record.at;
-        let owner = &RecordOwner::of(record);
-        let peers = PeerLabels::of(record);
-        if verdict.class == Class::Rejected {
-            self.rejections.add(RejectionLabels::of(record), 1, at, owner, &mut self.budget);
+        // The shortcut saves the owner and the labels, which rejections and repeated SYNs need anyway.
+        if verdict.class == Class::Rejected || record.syn_retransmits > 0 || !self.recent.count(record) {
+            self.count_by_workloads(record);
         }
-        if record.syn_retransmits > 0 {
-            self.syn_retransmits.add(peers.clone(), u64::from(record.syn_retransmits), at, owner, &mut self.budget);
-        }
-        let connection_security_policy = labels::security_policy(verdict.security);
-        let flow = FlowLabels { peers, class, reason, connection_security_policy, traffic: record.traffic.code() };
-        self.flows.add(flow, 1, at, owner, &mut self.budget);
-        self.evict(at);
         if let Some(connect) = record.connect {
-            self.connect.get_or_create(&route).observe(connect.as_secs_f64());
+            let create = || self.connect.get_or_create_owned(&route);
+            self.known_connect.find_or_add((record.reporter, verdict.class), create).observe(connect.as_secs_f64());
         }
         for leg in &record.legs {
             if let Some(by) = leg.reset_by {
                 self.resets.get_or_create(&ResetLabels { direction: by.code(), leg: leg.kind.code(), reason }).inc();
             }
         }
-        for (end, party) in [("source", &record.client), ("destination", &record.server)] {
-            self.attributions
-                .get_or_create(&AttributionLabels { end, result: labels::attribution_code(&party.identity) })
-                .inc();
+        for (number, (end, party)) in
+            [("source", &record.client), ("destination", &record.server)].into_iter().enumerate()
+        {
+            let result = labels::attribution_code(&party.identity);
+            let create = || self.attributions.get_or_create_owned(&AttributionLabels { end, result });
+            self.known_attributions.find_or_add((number, result), create).inc();
         }
         if verdict.reason == Some(verdict::Reason::FactsContradictEvidence) {
             let expected = verdict.candidates.first().map_or(labels::UNKNOWN, |candidate| candidate.reason.code());
             self.contradictions.get_or_create(&ReasonLabels { reason: expected }).inc();
+        }
+    }
+
+    /// Counts a flow in the families with workload names.
+    fn count_by_workloads(&mut self, record: &FlowRecord) {
+        let (at, owner, labels) = (record.at, &RecordOwner::of(record), FlowLabels::of(record));
+        if record.verdict.class == Class::Rejected {
+            self.rejections.add(RejectionLabels::of(record), 1, at, owner, &mut self.budget);
+        }
+        if record.syn_retransmits > 0 {
+            let count = u64::from(record.syn_retransmits);
+            self.syn_retransmits.add(labels.peers.clone(), count, at, owner, &mut self.budget);
+        }
+        self.flows.add(labels.clone(), 1, at, owner, &mut self.budget);
+        self.evict(at);
+        if record.verdict.class != Class::Rejected
+            && let Some(KnownSeries { counter, used, .. }) = self.flows.known.get(&labels)
+        {
+            self.recent.add(record, labels, counter.clone(), *used + USED_PRECISION);
         }
     }
 
@@ -272,7 +309,8 @@ impl FlowMetrics {
 
     fn update_open_flows(&mut self, record: &FlowRecord, route: &RouteLabels) {
         if matches!(record.outcome, FlowOutcome::Established | FlowOutcome::StillConnecting) {
-            let gauge = self.open.get_or_create_owned(route);
+            let create = || self.open.get_or_create_owned(route);
+            let gauge = self.known_open.find_or_add((record.reporter, record.verdict.class), create).clone();
             gauge.inc();
             self.open_flows.insert(record.id, OpenFlowGuard(gauge));
         } else {
@@ -283,9 +321,10 @@ impl FlowMetrics {
     fn count_end(&mut self, end: &FlowEnd) {
         self.open_flows.remove(&end.id);
         let (reporter, class) = (end.reporter.code(), end.class.code());
-        for (direction, bytes) in [("sent", end.bytes_sent), ("received", end.bytes_received)] {
-            self.bytes.get_or_create(&ByteLabels { reporter, class, direction }).inc_by(bytes);
-        }
+        let of = |direction| self.bytes.get_or_create_owned(&ByteLabels { reporter, class, direction });
+        let [sent, received] = self.known_bytes.find_or_add((end.reporter, end.class), || ["sent", "received"].map(of));
+        sent.inc_by(end.bytes_sent);
+        received.inc_by(end.bytes_received);
     }
 }
 

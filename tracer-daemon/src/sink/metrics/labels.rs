@@ -133,14 +133,36 @@ impl EncodeLabelValue for LabelValue {
     }
 }
 
+impl FlowLabels {
+    pub(super) fn of(record: &FlowRecord) -> Self {
+        let [class, reason, connection_security_policy, traffic] = Self::list_codes(record);
+        Self { peers: PeerLabels::of(record), class, reason, connection_security_policy, traffic }
+    }
+
+    /// Returns whether [`Self::of`] gives these labels for the record.
+    pub(super) fn are_of(&self, record: &FlowRecord) -> bool {
+        let Self { peers, class, reason, connection_security_policy, traffic } = self;
+        let own = [*class, *reason, *connection_security_policy, *traffic];
+        own.into_iter().zip(Self::list_codes(record)).all(is_same_code) && peers.are_of(record)
+    }
+
+    fn list_codes(FlowRecord { verdict, traffic, .. }: &FlowRecord) -> [&'static str; 4] {
+        let reason = verdict.reason.map_or(UNKNOWN, Reason::code);
+        [verdict.class.code(), reason, security_policy(verdict.security), traffic.code()]
+    }
+}
+
+fn is_same_code((one, other): (&str, &str)) -> bool {
+    std::ptr::eq(one, other) || one == other
+}
+
 impl PeerLabels {
     pub(super) fn of(record: &FlowRecord) -> Self {
-        // An unconfirmed client has not completed a handshake, so its address may be forged. Do not count the flow for
-        // the workload that has this address.
-        let client = if record.client_unconfirmed { &Attribution::External } else { &record.client.identity };
-        let (source_workload, source_workload_namespace) = workload_names(client);
-        let (destination_workload, destination_workload_namespace) = workload_names(&record.server.identity);
-        let (destination_service_name, destination_service_namespace) = service_names(&record.server);
+        let [source, destination, service] =
+            Self::list_names(record).map(|pair| pair.map(|name| LabelValue(name.clone())));
+        let [source_workload, source_workload_namespace] = source;
+        let [destination_workload, destination_workload_namespace] = destination;
+        let [destination_service_name, destination_service_namespace] = service;
         Self {
             reporter: record.reporter.code(),
             source_workload,
@@ -150,6 +172,24 @@ impl PeerLabels {
             destination_service_name,
             destination_service_namespace,
         }
+    }
+
+    fn are_of(&self, record: &FlowRecord) -> bool {
+        let own = [
+            [&self.source_workload.0, &self.source_workload_namespace.0],
+            [&self.destination_workload.0, &self.destination_workload_namespace.0],
+            [&self.destination_service_name.0, &self.destination_service_namespace.0],
+        ];
+        is_same_code((self.reporter, record.reporter.code())) && own == Self::list_names(record)
+    }
+
+    /// Returns the name and the namespace of the client's workload, of the server's, and of the Service.
+    fn list_names(record: &FlowRecord) -> [[&Name; 2]; 3] {
+        // An unconfirmed client has not completed a handshake, so its address may be forged. Do not count the flow for
+        // the workload that has this address.
+        let client =
+            if record.client_unconfirmed { [&UNKNOWN_NAME.0; 2] } else { find_workload(&record.client.identity) };
+        [client, find_workload(&record.server.identity), find_service(&record.server)]
     }
 
     /// Returns the labels of dropped packets between two endpoints. `endpoints` is `None` if the addresses are unknown.
@@ -301,23 +341,22 @@ pub(super) fn attribution_code(identity: &Attribution) -> &'static str {
 }
 
 fn workload_names(identity: &Attribution) -> (LabelValue, LabelValue) {
+    find_workload(identity).map(|name| LabelValue(name.clone())).into()
+}
+
+fn find_workload(identity: &Attribution) -> [&Name; 2] {
     match identity {
-        Attribution::Pod(pod) | Attribution::Tombstone(pod) => {
-            (LabelValue(pod.workload.name.clone()), LabelValue(pod.pod.namespace.clone()))
-        }
+        Attribution::Pod(pod) | Attribution::Tombstone(pod) => [&pod.workload.name, &pod.pod.namespace],
         Attribution::Service(_) | Attribution::Node(_) | Attribution::External | Attribution::Unknown(_) => {
-            (UNKNOWN_NAME.clone(), UNKNOWN_NAME.clone())
+            [&UNKNOWN_NAME.0; 2]
         }
     }
 }
 
-fn service_names(party: &Party) -> (LabelValue, LabelValue) {
+fn find_service(party: &Party) -> [&Name; 2] {
     let own = match &party.identity {
         Attribution::Service(key) => Some(key),
         _ => None,
     };
-    match party.service.as_ref().or(own) {
-        Some(key) => (LabelValue(key.name.clone()), LabelValue(key.namespace.clone())),
-        None => (UNKNOWN_NAME.clone(), UNKNOWN_NAME.clone()),
-    }
+    party.service.as_ref().or(own).map_or([&UNKNOWN_NAME.0; 2], |key| [&key.name, &key.namespace])
 }
