@@ -11,7 +11,7 @@ mod journal_text;
 mod lookups;
 mod merge;
 mod open_reports;
-pub(crate) mod outline;
+pub(crate) mod names;
 mod outages;
 mod peers;
 mod recorded_gaps;

@@ -27,6 +27,9 @@ pub struct WhyAnswer {
     pub flows: u64,
     /// The number of those flows that are not health checks, metric scrapes or the control plane's.
     pub application_flows: u64,
+    /// Both numbers may be too low, because a journal lacks the healthy flows that wait in folds.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub more_flows: bool,
     /// The sum of the counts of those `troubles` whose scope is `failure`, without those that retries have hidden.
     pub failed_requests: u64,
     /// The number of flows that have a problem but are left out of the field `troubles`. These flows belong to health

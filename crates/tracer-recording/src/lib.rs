@@ -5,6 +5,7 @@
 
 pub mod joined;
 pub mod lines;
+pub mod record_cache;
 pub mod answers;
 pub mod fair;
 mod key_hasher;

@@ -167,6 +167,7 @@ async fn find_answer(
         nodes: result.flows.nodes(),
         flows,
         application_flows,
+        more_flows: !result.state.check_folds(source, &question).is_empty(),
         failed_requests: sum_counts(&troubles, true),
         hidden: sum_counts(&hidden, false),
         hidden_requests: sum_counts(&hidden, true),

@@ -36,7 +36,7 @@ impl UnreadLookups {
         }
     }
 
-    pub(crate) fn add_node(&mut self, node: &str, reads_dns: bool) {
+    fn add_node(&mut self, node: &str, reads_dns: bool) {
         if !reads_dns && !self.nodes.contains(node) {
             self.nodes.insert(object_name(node).to_string());
         }

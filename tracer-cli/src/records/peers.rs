@@ -1,6 +1,6 @@
 //! Notices from the records alone that a pod runs on a node whose records are missing.
 
-use super::outline::{FlowOutline, RecordNames};
+use super::names::RecordNames;
 use super::time_spans::TimeRange;
 use jiff::Timestamp;
 use std::collections::{HashMap, HashSet};
@@ -36,24 +36,6 @@ impl RemotePeers {
             });
             let bears = |server: Option<&str>| (server.is_none() || leaves_node) && bears(server);
             self.add(&record.into(), &record.reporter, record.time, range, bears);
-        }
-    }
-
-    /// Like [`Self::add_record`], for the outline of `line`.
-    pub(crate) fn add_outline(
-        &mut self,
-        outline: &FlowOutline<'_>,
-        line: &str,
-        time: Timestamp,
-        range: TimeRange,
-        bears: impl FnOnce(Option<&str>) -> bool,
-    ) {
-        if outline.traffic == "app" {
-            self.add_server_pod(&outline.names(), || {
-                line.contains(r#""kind":"inbound""#) && !line.contains(Reason::HostBalanced.code())
-            });
-            let bears = |server: Option<&str>| bears(server) && (server.is_none() || outline.leaves_node(line));
-            self.add(&outline.names(), outline.reporter, time, range, bears);
         }
     }
 

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use tracer_api::{Coverage, Gap, InvalidLine, Line, Loss, Outage, OutageCause, Status};
+use tracer_api::{Coverage, Gap, InvalidLine, Line, Loss, Outage, OutageCause, Record, Status};
 use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::Kind;
 use tracer_istio::net::Name;
@@ -49,7 +49,7 @@ pub(crate) struct SourceState {
     /// The number of lines in another version of the record format.
     pub(crate) other_version: u64,
     /// The time of the previous record.
-    pub(crate) previous: Option<Timestamp>,
+    previous: Option<Timestamp>,
 }
 
 /// The keys of a notice of loss that `Line::Lost` lacks.
@@ -74,15 +74,7 @@ impl SourceState {
     /// Adds the time that a line covers, and what the line reports as lost.
     pub(crate) fn add_line(&mut self, line: &SourceLine, range: TimeRange) {
         match &line.parsed {
-            Ok(Line::Record(record)) => {
-                self.add_time(&record.node, &record.id, record.time);
-                if record.failure.is_some() {
-                    self.thorough_nodes.insert(record.node.to_string());
-                }
-                if record.is_folded() {
-                    self.outages.add_folding_node(&record.node);
-                }
-            }
+            Ok(Line::Record(record)) => return self.add_record(record, range),
             Ok(Line::Lost(loss)) if loss.is_zero() => {}
             Ok(Line::Lost(_)) => {
                 if let Ok(NoticeOrigin { time, node }) = read_json(line.text.as_bytes()) {
@@ -109,20 +101,30 @@ impl SourceState {
         true
     }
 
-    pub(crate) fn add_time(&mut self, node: &str, id: &str, time: Timestamp) {
-        self.spans.add(node, run_of(id), TimeRange::at(time));
-        self.previous = Some(time);
+    /// Like `add_line`, for a record.
+    pub(crate) fn add_record(&mut self, record: &Record, range: TimeRange) {
+        self.spans.add(&record.node, run_of(&record.id), TimeRange::at(record.time));
+        if record.failure.is_some() && !self.thorough_nodes.contains(&*record.node) {
+            self.thorough_nodes.insert(record.node.to_string());
+        }
+        if record.is_folded() {
+            self.outages.add_folding_node(&record.node);
+        }
+        self.pass_record(record, range);
+    }
+
+    /// Like `count_missing`, for a record.
+    pub(crate) fn pass_record(&mut self, record: &Record, range: TimeRange) {
+        self.previous = Some(record.time);
+        if record.is_blind() && range.contains(record.time) {
+            self.blind_nodes.insert(record.node.clone());
+        }
     }
 
     /// Counts a line that cannot be read, or the losses of a notice.
     pub(crate) fn count_missing(&mut self, line: &SourceLine, TimeRange { since, until }: TimeRange) {
         match &line.parsed {
-            Ok(Line::Record(record)) => {
-                self.previous = Some(record.time);
-                if record.is_blind() && (since..=until).contains(&record.time) {
-                    self.blind_nodes.insert(record.node.clone());
-                }
-            }
+            Ok(Line::Record(record)) => self.pass_record(record, TimeRange { since, until }),
             Ok(Line::Lost(_)) if self.try_add_outage(line.text.as_bytes()) => {}
             Ok(Line::Lost(Loss { events, records })) => {
                 let time = read_json(line.text.as_bytes()).map_or(since, |NoticeOrigin { time, .. }| time);

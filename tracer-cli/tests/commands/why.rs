@@ -2,8 +2,10 @@
 
 mod failures;
 pub(crate) mod flow_records;
+mod folds;
 mod gateways;
 mod lookups;
+mod outages;
 mod retries;
 mod scenarios;
 mod states;

@@ -61,9 +61,8 @@ const FORBIDDEN: [Forbidden; 3] = [
             "serde_json::from_reader",
             "serde_json::Deserializer",
         ],
-        // These modules pass objects to `ObjectKind::decode`, which cleans their strings. An outline accepts only
-        // lines whose names need no cleaning.
-        except: &["crates/tracer-objects/src/file", "crates/tracer-kube/src/watch", "tracer-cli/src/records/outline"],
+        // These modules pass objects to `ObjectKind::decode`, which cleans their strings.
+        except: &["crates/tracer-objects/src/file", "crates/tracer-kube/src/watch"],
         why: "this JSON is untrusted, so use tracer_text::read_json",
     },
 ];

@@ -5,10 +5,12 @@
 mod aggregate;
 mod failure_tapes;
 mod failures;
+mod fold;
 mod golden;
 mod hidden_headers;
 mod reality;
 mod joined;
 mod record;
+mod record_cache;
 mod sample;
 mod tape;

@@ -202,6 +202,11 @@ impl TestPods {
         self.in_network(move |client, server| (0..count).fold(0, |_, _| exchange_messages(client, server, 0).0))
     }
 
+    /// Opens `count` connections to one port, one after the other.
+    pub(crate) fn repeat_call(&self, count: usize) {
+        self.in_network(move |client, server| (0..count).for_each(|_| drop(exchange_messages(client, server, 7071))));
+    }
+
     /// Opens a connection that stays open until the two returned sockets are dropped. Its destination port is 7070,
     /// which no other connection of the test uses.
     pub(crate) fn open(&self) -> (u16, TcpStream, TcpStream) {

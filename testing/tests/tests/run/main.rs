@@ -7,6 +7,7 @@ mod daemon;
 mod degraded;
 #[path = "../../../../tracer-daemon/tests/sink/http_server.rs"]
 mod http_server;
+mod outages;
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -470,6 +470,7 @@ mod tests {
             nodes: vec!["n1".into()],
             flows: 3,
             application_flows: 1,
+            more_flows: false,
             failed_requests: 3,
             hidden: 2,
             hidden_requests: 1,

@@ -1,6 +1,6 @@
 //! Identifies the call behind a record, so that a failed call can be compared with later successful ones.
 
-use crate::records::outline::{EndpointNames, FlowOutline, RecordNames};
+use crate::records::names::{EndpointNames, RecordNames};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use tracer_api::{GatewayVisit, Record};
 
@@ -58,12 +58,6 @@ impl From<&Record> for ObservedCall {
             is_lookup: true,
             ..call
         }
-    }
-}
-
-impl From<&FlowOutline<'_>> for ObservedCall {
-    fn from(outline: &FlowOutline<'_>) -> Self {
-        Self::new(&outline.names(), outline.reporter, outline.first_bytes.map(|payload| payload.send))
     }
 }
 

@@ -14,15 +14,18 @@ use super::series::{Report, ReportKind, Series, SeriesTable, is_http};
 use super::state::{Success, Successes};
 use super::subject::{NameMatches, Subject};
 use super::tries::{ClientWatch, judge_tries};
-use crate::records::outline::{FlowOutline, RecordNames};
+use crate::records::names::RecordNames;
 use crate::records::{RecordedGaps, ReportTraits, SourceLine, SourceState, TimeRange, UnreadLookups, shared_handshake};
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use tracer_api::{Code, Line, PodPlaces, Problem, Record};
 use tracer_istio::net::Name;
+use tracer_recording::record_cache::RecordShape;
 
 /// The largest number of assumptions that an answer lists.
 const MAX_ASSUMPTIONS: usize = 3;
+/// The largest number of shapes whose role is remembered.
+const MAX_SHAPES: usize = 100_000;
 
 /// The flows that were found in the time range, and the reasons why some may be missing.
 #[derive(Debug, Default)]
@@ -41,6 +44,26 @@ pub(super) struct SearchResult {
     pub(super) assumptions: BTreeSet<String>,
     pub(super) gaps: RecordedGaps,
     pub(super) unread_lookups: UnreadLookups,
+    pub(super) roles: HashMap<RecordShape, RecordRole>,
+}
+
+/// What the records of one shape mean for the question.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum RecordRole {
+    Uncounted,
+    /// A problem that may belong to the subject, but lacks the name of a pod.
+    UnnamedProblem,
+    OfSubject(CallTraits),
+}
+
+/// The call of a record, and its places in the tables.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CallTraits {
+    call: ObservedCall,
+    /// The index of the call in `ClientRoutes`.
+    route: Option<usize>,
+    /// The index in `SeriesTable`, for a failure or a flow with a problem.
+    series: Option<usize>,
 }
 
 /// The flows and the failed requests of the subject.
@@ -81,52 +104,21 @@ struct LatestReport {
 }
 
 impl SearchResult {
-    /// Adds a line if it is the record of a flow without a problem. Returns `false` if the line needs `add_line`.
-    pub(super) fn try_outline(&mut self, line: &str, subject: &Subject, range: TimeRange) -> bool {
-        let Some((outline, time)) = FlowOutline::read(line).filter(|(outline, _)| outline.is_plain(line)) else {
-            return false;
-        };
-        self.state.add_time(outline.node, outline.id, time);
-        self.add_outline(&outline, line, time, subject, range);
-        true
+    /// Adds a line if it is a record.
+    pub(super) fn add_line(&mut self, line: &SourceLine, subject: &Subject, range: TimeRange) {
+        if let Ok(Line::Record(record)) = &line.parsed {
+            self.add_record(record, None, subject, range);
+        }
     }
 
-    pub(super) fn add_outline(
+    /// Adds a record. With its `shape`, the next record of that shape takes less time.
+    pub(super) fn add_record(
         &mut self,
-        outline: &FlowOutline<'_>,
-        line: &str,
-        time: Timestamp,
+        record: &Record,
+        shape: Option<RecordShape>,
         subject: &Subject,
         range: TimeRange,
     ) {
-        self.state.previous = Some(time);
-        if !range.contains(time) || !self.flows.add_names(subject, &outline.names(), outline.node) {
-            return;
-        }
-        let (is_application, by_source) = (outline.traffic == "app", outline.reporter == "source");
-        self.state
-            .peers
-            .add_outline(outline, line, time, range, |server| server.is_none_or(|own| subject.includes(own)));
-        self.flow_losses += u64::from(outline.events_lost > 0);
-        self.unread_lookups.add_node(outline.node, outline.reads_dns);
-        let (call, verdict) = (ObservedCall::from(outline), (outline.class, outline.reason));
-        let has_worked = shows_success(outline.basis, outline.bytes_received, outline.gateway.as_deref())
-            && !line.contains(NO_SUCCESS);
-        let success = has_worked.then(|| Success { call, time, order: FlowOrder::of(outline.id) });
-        let route = self.flows.routes.add(call, &outline.names(), verdict, outline.scope == "first-request");
-        let handshake = outline.handshake.filter(|_| outline.outcome != "still-connecting");
-        let handshake = handshake.map(|handshake| (hash(handshake), by_source));
-        let report = LatestReport { time, is_application, problem: None, success, route, repeated: None, handshake };
-        let latest = self.flows.flows.entry(hash(outline.id)).or_insert(report);
-        if latest.time < time {
-            *latest = report;
-        }
-    }
-
-    /// Adds a line if it is a record.
-    pub(super) fn add_line(&mut self, line: &SourceLine, subject: &Subject, range: TimeRange) {
-        let Ok(Line::Record(record)) = &line.parsed else { return };
-        let names = RecordNames::from(&**record);
         // A record for many flows has the time of the last one.
         let first = record.repeated.as_ref().map_or(record.time, |repeated| repeated.since.min(record.time));
         let in_range = if record.is_folded() {
@@ -137,25 +129,52 @@ impl SearchResult {
         if in_range == 0 {
             return;
         }
+        let role = shape.and_then(|shape| self.roles.get(&shape).copied()).unwrap_or_else(|| {
+            let role = self.find_role(record, subject);
+            if self.roles.len() == MAX_SHAPES {
+                self.roles.clear();
+            }
+            self.roles.extend(shape.map(|shape| (shape, role)));
+            role
+        });
+        match role {
+            RecordRole::Uncounted => {}
+            RecordRole::UnnamedProblem => self.unnamed_problems += 1,
+            RecordRole::OfSubject(traits) => {
+                self.flows.add(record, traits, range);
+                self.flow_losses += if record.events_lost > 0 { in_range } else { 0 };
+            }
+        }
+    }
+
+    /// Notes all that a record has in common with the others of its shape. The record is in the time range.
+    fn find_role(&mut self, record: &Record, subject: &Subject) -> RecordRole {
+        let names = RecordNames::from(record);
         let has_leg = |kind: &str| record.legs.iter().any(|leg| leg.kind == kind);
         if subject.is_in(&names) {
             if self.gaps.add(record) {
-                return;
+                return RecordRole::Uncounted;
             }
-            self.flows.add(subject, record, range);
-            let range = if record.is_folded() { TimeRange::ALL } else { range };
-            self.state.peers.add_record(record, range, |server| server.is_none_or(|own| subject.includes(own)));
-            self.flow_losses += if record.events_lost > 0 { in_range } else { 0 };
+            self.flows.add_names(subject, &names, &record.node);
+            self.state
+                .peers
+                .add_record(record, TimeRange::ALL, |server| server.is_none_or(|own| subject.includes(own)));
             self.unread_lookups.add_record(record);
             let assumed = record.evidence.iter().filter(|line| line.kind == "assumed");
             let room = MAX_ASSUMPTIONS.saturating_sub(self.assumptions.len());
             self.assumptions.extend(assumed.take(room).map(|line| line.says.clone()));
-        } else if let Some(gateway) = names.gateway.filter(|own| own.other_hosts && record.has_problem()) {
+            return RecordRole::OfSubject(self.flows.find_traits(record));
+        }
+        if let Some(gateway) = names.gateway.filter(|own| own.other_hosts && record.has_problem()) {
             self.flows.gateways.add_unnamed_failure(gateway);
-        } else if subject.needs_pod_names() && record.traffic == "app" && may_be_rejected(record) {
-            // A server's address may just be unused, unless a sidecar accepted the call.
-            self.unnamed_problems +=
-                u64::from(names.client.lacks_pod() || names.server.lacks_pod() && has_leg("inbound"));
+            return RecordRole::Uncounted;
+        }
+        // A server's address may just be unused, unless a sidecar accepted the call.
+        let lacks_pod = names.client.lacks_pod() || names.server.lacks_pod() && has_leg("inbound");
+        if lacks_pod && subject.needs_pod_names() && record.traffic == "app" && may_be_rejected(record) {
+            RecordRole::UnnamedProblem
+        } else {
+            RecordRole::Uncounted
         }
     }
 
@@ -177,27 +196,35 @@ fn may_be_rejected(record: &Record) -> bool {
 }
 
 impl SubjectFlows {
-    fn add(&mut self, subject: &Subject, record: &Record, range: TimeRange) {
-        if !self.add_names(subject, &record.into(), &record.node) {
-            return;
+    fn find_traits(&mut self, record: &Record) -> CallTraits {
+        let call = record.into();
+        if record.is_lookup_notice() {
+            return CallTraits { call, route: None, series: None };
         }
+        let route = self.routes.add(call, &record.into(), (&record.class, record.reason.as_deref()), is_http(record));
+        let series = (record.is_failure() || record.has_problem()).then(|| self.table.find_series(record));
+        CallTraits { call, route, series }
+    }
+
+    fn add(&mut self, record: &Record, traits: CallTraits, range: TimeRange) {
+        let CallTraits { call, route, series } = traits;
         if record.is_lookup_notice() {
             let is_resolved = record.lookup.as_ref().is_some_and(|lookup| lookup.is_resolved() && !lookup.other_names);
             return self.other_successes.extend(is_resolved.then(|| Success {
-                call: record.into(),
+                call,
                 time: record.time,
                 order: FlowOrder::of(&record.id),
             }));
         }
         if record.is_folded() {
-            let (route, is_application) = (self.add_route(record), record.traffic == "app");
-            let common = FoldedCall { call: record.into(), has_worked: has_worked(record), is_application, route };
+            let is_application = record.traffic == "app";
+            let common = FoldedCall { call, has_worked: has_worked(record), is_application, route };
             return self.folds.add(record, common, |time| range.contains(time));
         }
         let flow = hash(&*record.id);
         if record.is_failure() {
             self.flows_with_failures.insert(flow);
-            return self.add_failure(record, ReportKind::FailedRequests);
+            return self.add_failure(record, traits, ReportKind::FailedRequests);
         }
         // If two records of a flow have the same time, keep the stored one, unless the new one corrects an earlier
         // verdict.
@@ -206,23 +233,17 @@ impl SubjectFlows {
         if self.flows.get(&flow).is_some_and(is_current) {
             return;
         }
-        let is_problem = record.has_problem();
         let repeated = record.repeated.as_ref().map(|repeated| (repeated.count, record.reporter == "source"));
         let kind = if repeated.is_some() { ReportKind::RepeatedFlows } else { ReportKind::Flow };
-        let route = self.add_route(record);
-        let problem = is_problem.then(|| self.table.add(record, kind, route));
+        let problem = series.map(|series| self.table.add(series, record, kind, call, route));
         let is_application = record.traffic == "app";
         // If the flows of a record differ, its time may be that of another call than the one it describes.
         let is_anonymous = |field: &Code| field == "client" && record.gateway.is_some() && record.client.pod.is_none();
         let is_one_call = record.repeated.as_ref().is_none_or(|repeated| repeated.various.iter().all(is_anonymous));
         let (time, order) = (record.time, FlowOrder::of(&record.id));
-        let success = (has_worked(record) && is_one_call).then(|| Success { call: record.into(), time, order });
+        let success = (has_worked(record) && is_one_call).then(|| Success { call, time, order });
         let handshake = shared_handshake(record).map(|handshake| (hash(handshake), record.reporter == "source"));
         self.flows.insert(flow, LatestReport { time, is_application, problem, success, route, repeated, handshake });
-    }
-
-    fn add_route(&mut self, record: &Record) -> Option<usize> {
-        self.routes.add(record.into(), &record.into(), (&record.class, record.reason.as_deref()), is_http(record))
     }
 
     /// Moves a flow out of its fold if its connection also has a record of its own, so that the two can be merged.
@@ -301,23 +322,19 @@ impl SubjectFlows {
         }
     }
 
-    /// Notes the names of a record. Returns whether the record is about the subject.
-    fn add_names(&mut self, subject: &Subject, names: &RecordNames<'_>, node: &str) -> bool {
-        if !subject.is_in(names) {
-            return false;
-        }
+    /// Notes the names of a record of the subject.
+    fn add_names(&mut self, subject: &Subject, names: &RecordNames<'_>, node: &str) {
         self.matches.extend(subject.matches_in(names).map(|(index, namespace)| (index, namespace.to_owned())));
         self.backing_workloads.extend(subject.backing_workload(names));
         self.gateways.add(subject, names);
         if !self.nodes.contains(node) {
             self.nodes.insert(node.into());
         }
-        true
     }
 
-    fn add_failure(&mut self, record: &Record, kind: ReportKind) {
-        let route = self.add_route(record);
-        let report = self.table.add(record, kind, route);
+    fn add_failure(&mut self, record: &Record, CallTraits { call, route, series }: CallTraits, kind: ReportKind) {
+        let series = series.unwrap_or_else(|| self.table.find_series(record));
+        let report = self.table.add(series, record, kind, call, route);
         self.failures.entry(hash((&record.id, report.time, report.series, report.count))).or_insert(report);
     }
 
@@ -326,7 +343,8 @@ impl SubjectFlows {
     pub(super) fn add_related(&mut self, subject: &Subject, record: &Record) {
         let is_unnamed = record.reporter == "destination" && !subject.is_in(&record.into());
         if is_unnamed && (record.class == "rejected" || record.symptom.is_some()) {
-            self.add_failure(record, ReportKind::Related);
+            let traits = self.find_traits(record);
+            self.add_failure(record, traits, ReportKind::Related);
         }
     }
 

@@ -22,11 +22,10 @@ pub(super) fn find_coverage(
     let exists = result.places.as_ref().is_some_and(|places| !places.namespaces.is_empty());
     // The subject is not idle if its flows wait in a fold.
     let folding = state.check_folds(source, &question).into_iter().map(|(_, gap)| gap).next();
-    let may_be_folded = folding.is_some();
     let lack = (!has_records && !exists)
         .then(|| folding.unwrap_or_else(|| describe_lack(answer, result.places.as_ref(), source)));
     let mut coverage = Coverage::new(state.find_lack(source).or(lack));
-    if answer.application_flows == 0 && answer.problems().next().is_none() && !may_be_folded {
+    if answer.application_flows == 0 && answer.problems().next().is_none() && !answer.more_flows {
         let others = if answer.flows > 0 { ", but for health checks, scrapes or the control plane's" } else { "" };
         let says =
             format!("no connection was opened{others}; an older connection gets a record only if a request fails");

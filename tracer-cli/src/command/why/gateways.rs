@@ -2,7 +2,7 @@
 
 use super::subject::Subject;
 use crate::records::UnreadableGateways;
-use crate::records::outline::RecordNames;
+use crate::records::names::RecordNames;
 use std::collections::BTreeSet;
 use tracer_api::{Gap, GatewayVisit};
 use tracer_istio::gap::GapKind;

@@ -11,7 +11,7 @@ pub(super) fn summarize(answer: &WhyAnswer, conclusion: Conclusion, format: &dyn
     let WhyAnswer { troubles, earlier, .. } = answer;
     let begin = answer.covered_since.filter(|begin| begin.as_second() > answer.since.as_second());
     let begin = begin.map(|begin| format!(" since {}", format(begin))).unwrap_or_default();
-    let flows = format!("{}{begin}", count(answer.application_flows, "application flow"));
+    let flows = format!("{}{begin}", count_flows(answer, answer.application_flows, "application flow"));
     let summary = match conclusion {
         Conclusion::Clear(clear) => reassure(clear, answer, &flows),
         _ if troubles.is_empty() => summarize_absence(answer, &flows),
@@ -40,10 +40,14 @@ pub(super) fn summarize(answer: &WhyAnswer, conclusion: Conclusion, format: &dyn
     }
 }
 
+fn count_flows(answer: &WhyAnswer, flows: u64, noun: &str) -> String {
+    format!("{}{}", if answer.more_flows { "at least " } else { "" }, count(flows, noun))
+}
+
 fn count_problems(answer: &WhyAnswer) -> String {
     let WhyAnswer { flows, application_flows, failed_requests, troubles, .. } = answer;
     let has_other_traffic = troubles.iter().any(|problem| problem.traffic != "app");
-    let flows = count(if has_other_traffic { *flows } else { *application_flows }, "flow");
+    let flows = count_flows(answer, if has_other_traffic { *flows } else { *application_flows }, "flow");
     let sum = |is_counted: &dyn Fn(&str) -> bool| {
         let problems = troubles.iter().filter(|problem| !problem.counts_requests() && is_counted(&problem.class));
         let problems = problems.filter(|problem| !problem.is_hidden_by_retries());
@@ -68,6 +72,7 @@ fn count_problems(answer: &WhyAnswer) -> String {
 
 fn reassure(_: AllClear, answer: &WhyAnswer, flows: &str) -> String {
     match answer.application_flows {
+        0 if answer.more_flows => "no problems; healthy application flows may wait in folds".to_owned(),
         0 => "no problems, and no new application flows".to_owned(),
         _ => format!("no problems in {flows}"),
     }
@@ -78,6 +83,7 @@ fn summarize_absence(answer: &WhyAnswer, flows: &str) -> String {
     let is_of_later_requests =
         |code: &str| [GapKind::LaterRequests, GapKind::FirstBytes].map(GapKind::code).contains(&code);
     match (answer.flows, answer.application_flows) {
+        (_, 0) if answer.more_flows => "no failures were seen; healthy flows may wait in folds".to_owned(),
         (0, _) if answer.hidden_requests == 0 => "no flows were seen".to_owned(),
         (_, 0) => "no application flows were seen".to_owned(),
         _ if !answer.earlier.is_empty() => format!("no new failures seen in {flows}"),

@@ -2,16 +2,17 @@
 
 use super::flows::SearchResult;
 use super::subject::Subject;
-use crate::records::outline::{FlowOutline, RecordNames};
+use crate::records::names::RecordNames;
 use crate::records::{JournalIndex, SourceLine, SourceState, TimeRange};
 use jiff::Timestamp;
 use memchr::memmem::Finder;
 use std::ops::ControlFlow;
 use std::time::Duration;
-use tracer_api::{FOLDED_TEXT, Line, SearchTexts};
+use tracer_api::{FOLDED_TEXT, Line, Record, SearchTexts};
 use tracer_program::exit::CommandError;
 use tracer_recording::aggregate::LONGEST_DELAY;
 use tracer_recording::lines::SeenLines;
+use tracer_recording::record_cache::RecordCache;
 
 /// The longest time between the flows of one fold. The last flow can come just after the fold is due.
 const LONGEST_FOLD: Duration = LONGEST_DELAY.saturating_add(Duration::from_mins(1));
@@ -33,27 +34,21 @@ pub(super) fn search_journals(
     subject: &Subject,
     range: TimeRange,
 ) -> Result<SearchResult, CommandError> {
-    let filter = LineFilter::new(&subject.search_texts(), range);
+    let mut cache = RecordCache::default();
     let mut result = SearchResult { state: journals.state.clone(), ..SearchResult::default() };
     // A failure journal repeats the notices of loss.
     let mut notices = SeenLines::default();
     journals.search(range, |bytes| {
-        // `from_utf8` is several times faster than `from_utf8_lossy`.
-        let text = str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes), Into::into);
-        match FlowOutline::read(&text) {
-            Some((outline, time)) if !filter.passes(bytes) && !outline.lacks_pod() => {
-                result.state.previous = Some(time);
+        let add = |record: &Record, shape| {
+            result.state.pass_record(record, range);
+            result.add_record(record, Some(shape), subject, range);
+        };
+        if cache.read(bytes, add).is_none() {
+            let line = SourceLine::new(String::from_utf8_lossy(bytes).into_owned());
+            if matches!(line.parsed, Ok(Line::Record(_)) | Err(_)) || notices.insert(bytes) {
+                result.state.count_missing(&line, range);
             }
-            Some((outline, time)) if outline.is_plain(&text) => {
-                result.add_outline(&outline, &text, time, subject, range);
-            }
-            _ => {
-                let line = SourceLine::new(text.into_owned());
-                if !matches!(line.parsed, Ok(Line::Lost(_))) || notices.insert(bytes) {
-                    result.state.count_missing(&line, range);
-                }
-                result.add_line(&line, subject, range);
-            }
+            result.add_line(&line, subject, range);
         }
         ControlFlow::Continue(())
     })?;
@@ -62,9 +57,9 @@ pub(super) fn search_journals(
         TimeRange { since: range.until, until: range.until.checked_add(LONGEST_FOLD).unwrap_or(Timestamp::MAX) };
     let mut texts = subject.search_texts();
     texts.0.push(vec![FOLDED_TEXT.to_owned()]);
-    search_lines(journals, &texts, later, |line| {
-        if matches!(&line, Line::Record(record) if record.time > range.until && record.is_folded()) {
-            result.add_line(&SourceLine { text: String::new(), parsed: Ok(line) }, subject, range);
+    search_lines(journals, &texts, later, |record| {
+        if record.time > range.until && record.is_folded() {
+            result.add_record(record, None, subject, range);
         }
         ControlFlow::Continue(())
     });
@@ -81,17 +76,15 @@ pub(super) fn search_peers(
     let bears = |names: RecordNames<'_>, server: Option<&str>| {
         subject.is_in(&names) && server.is_none_or(|own| subject.includes(own))
     };
-    let search = |mut texts: SearchTexts, times: TimeRange, state: &mut SourceState| {
+    let mut cache = RecordCache::without_repeated();
+    let mut search = |mut texts: SearchTexts, times: TimeRange, state: &mut SourceState| {
         texts.0.push(vec![r#""app""#.to_owned()]);
         let filter = LineFilter::new(&texts, times);
         journals.search(times, |bytes| {
-            let Some(Ok(text)) = filter.passes(bytes).then(|| str::from_utf8(bytes)) else {
-                return ControlFlow::Continue(());
-            };
-            if let Some((outline, time)) = FlowOutline::read(text).filter(|(outline, _)| outline.is_plain(text)) {
-                state.peers.add_outline(&outline, text, time, range, |server| bears(outline.names(), server));
-            } else if let Ok(Line::Record(record)) = tracer_api::read_line(text) {
-                state.peers.add_record(&record, range, |server| bears((&*record).into(), server));
+            if filter.passes(bytes) {
+                let add =
+                    |record: &Record| state.peers.add_record(record, range, |server| bears(record.into(), server));
+                read_record(&mut cache, bytes, add);
             }
             ControlFlow::Continue(())
         })
@@ -105,18 +98,26 @@ pub(super) fn search_peers(
     Ok(())
 }
 
-/// Passes the lines with these texts to `add`, possibly more than once, until `add` breaks or an error occurs.
+/// Passes the records with these texts to `add`, possibly more than once, until `add` breaks or an error occurs.
 pub(super) fn search_lines(
     journals: &JournalIndex,
     texts: &SearchTexts,
     range: TimeRange,
-    mut add: impl FnMut(Line) -> ControlFlow<()>,
+    mut add: impl FnMut(&Record) -> ControlFlow<()>,
 ) {
-    let filter = LineFilter::new(texts, range);
+    let (filter, mut cache) = (LineFilter::new(texts, range), RecordCache::default());
     drop(journals.search(range, |line| {
-        let parsed = filter.passes(line).then(|| tracer_api::read_line(&String::from_utf8_lossy(line)).ok());
-        parsed.flatten().map_or(ControlFlow::Continue(()), &mut add)
+        let added = filter.passes(line).then(|| read_record(&mut cache, line, &mut add));
+        added.flatten().unwrap_or(ControlFlow::Continue(()))
     }));
+}
+
+/// Passes the record of a line to `visit`. Returns `None` for any other line.
+fn read_record<T>(cache: &mut RecordCache, line: &[u8], mut visit: impl FnMut(&Record) -> T) -> Option<T> {
+    cache.read(line, |record, _| visit(record)).or_else(|| {
+        let Ok(Line::Record(record)) = tracer_api::read_line(&String::from_utf8_lossy(line)) else { return None };
+        Some(visit(&record))
+    })
 }
 
 impl LineFilter {

@@ -3,7 +3,7 @@
 
 use super::call::ObservedCall;
 use super::series::Series;
-use crate::records::outline::RecordNames;
+use crate::records::names::RecordNames;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use tracer_api::Code;

@@ -4,7 +4,7 @@ use super::flows::{SearchResult, SubjectFlows};
 use super::subject::Subject;
 use super::{journal_search, reconcile, tapes};
 use crate::names::{ObjectName, near_matches};
-use crate::records::outline::RecordNames;
+use crate::records::names::RecordNames;
 use crate::records::{JournalIndex, RecordSource, RecordStore, RecordStream, StreamEnd, StreamItem, TimeRange};
 use anyhow::anyhow;
 use jiff::Timestamp;
@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use tracer_api::{Backlog, Line, ObserveRequest, Record, SearchTexts};
 use tracer_program::exit::CommandError;
+use tracer_recording::record_cache::RecordCache;
 
 /// The largest number of records in which similar names are searched.
 const MAX_SEARCHED_FOR_NAMES: usize = 20_000;
@@ -127,10 +128,8 @@ async fn visit_records(
     range: TimeRange,
     mut visit: impl FnMut(&Record) -> ControlFlow<()>,
 ) {
-    let mut visit = |line: Line| match line {
-        Line::Record(record) if range.contains(record.time) => visit(&record),
-        Line::Record(_) | Line::Lost(_) => ControlFlow::Continue(()),
-    };
+    let mut visit =
+        |record: &Record| if range.contains(record.time) { visit(record) } else { ControlFlow::Continue(()) };
     if let Some(journals) = &source.journals {
         return journal_search::search_lines(journals, &texts, range, visit);
     }
@@ -141,7 +140,7 @@ async fn visit_records(
     loop {
         match stream.next().await {
             Ok(StreamItem::Line(line)) => {
-                if line.parsed.is_ok_and(|line| visit(line).is_break()) {
+                if matches!(&line.parsed, Ok(Line::Record(record)) if visit(record).is_break()) {
                     return;
                 }
             }
@@ -182,9 +181,16 @@ async fn read_records(
     stream.set_progress_filter(move |record| {
         record.traffic == "app" && range.contains(record.time) && wanted.is_in(&record.into())
     });
-    let mut result = SearchResult::default();
+    let (mut result, mut cache) = (SearchResult::default(), RecordCache::default());
     loop {
-        match stream.next_unless(|line| result.try_outline(line, subject, range)).await? {
+        let try_add = |line: &str| {
+            let add = |record: &Record, shape| {
+                result.state.add_record(record, range);
+                result.add_record(record, Some(shape), subject, range);
+            };
+            cache.read(line.as_bytes(), add).is_some()
+        };
+        match stream.next_unless(try_add).await? {
             StreamItem::Status(status) => result.state.add_status(status),
             StreamItem::Line(line) => {
                 result.state.add_line(&line, range);

@@ -136,12 +136,23 @@ pub(super) enum ReportKind {
 }
 
 impl SeriesTable {
-    /// Adds a record to its series.
-    pub(super) fn add(&mut self, record: &Record, kind: ReportKind, route: Option<usize>) -> Report {
-        let index = *self.indexes.entry(SeriesKey::new(record)).or_insert_with_key(|key| {
+    /// Returns the index of a record's series, which may be new.
+    pub(super) fn find_series(&mut self, record: &Record) -> usize {
+        *self.indexes.entry(SeriesKey::new(record)).or_insert_with_key(|key| {
             self.series.push(Series::new(key.clone(), record));
             self.series.len() - 1
-        });
+        })
+    }
+
+    /// Adds a record to the series with this index.
+    pub(super) fn add(
+        &mut self,
+        index: usize,
+        record: &Record,
+        kind: ReportKind,
+        call: ObservedCall,
+        route: Option<usize>,
+    ) -> Report {
         let Series { newest, examples, .. } = &mut self.series[index];
         if record.time > newest.time {
             *newest = RecordTexts::new(record);
@@ -153,7 +164,7 @@ impl SeriesTable {
             examples.truncate(MAX_NEWEST);
         }
         let since = record.repeated.as_ref().map_or(record.time, |repeated| repeated.since);
-        let (call, count) = (record.into(), record.flow_count());
+        let count = record.flow_count();
         Report {
             series: index,
             explained_by: index,

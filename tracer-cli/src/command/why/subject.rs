@@ -3,7 +3,7 @@
 use super::gateways::BackendLeg;
 use crate::names::{NameKind, NameReading, ObjectName, list_choices};
 use crate::records::PodName;
-use crate::records::outline::RecordNames;
+use crate::records::names::RecordNames;
 use anyhow::anyhow;
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -6,10 +6,11 @@ use crate::records::{SourceLine, StreamEnd, TimeRange, open_tapes};
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use tracer_api::PodPlaces;
+use tracer_api::{PodPlaces, Record};
 use tracer_istio::mesh::facts::Kind;
 use tracer_program::exit::CommandError;
 use tracer_recording::answers::locate_pods;
+use tracer_recording::record_cache::RecordCache;
 use tracer_recording::replay::ReplayItem;
 
 /// Returns the latest time that any tape covers.
@@ -26,11 +27,16 @@ pub(super) fn search_tapes(
 ) -> Result<SearchResult, CommandError> {
     let (mut result, mut tapes, names) = (SearchResult::default(), Vec::new(), subject.to_queries());
     let (mut places, mut nodes) = (None::<PodPlaces>, BTreeSet::new());
+    let mut cache = RecordCache::default();
     for item in open_tapes(paths)? {
         match item {
             ReplayItem::Record(record) => {
                 let text = record.line().trim_end();
-                if !result.try_outline(text, subject, range) {
+                let add = |record: &Record, shape| {
+                    result.state.pass_record(record, range);
+                    result.add_record(record, Some(shape), subject, range);
+                };
+                if cache.read(text.as_bytes(), add).is_none() {
                     let line = SourceLine::new(text.to_owned());
                     result.state.count_missing(&line, range);
                     result.add_line(&line, subject, range);

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tracer_api::{Loss, SearchTexts};
+use tracer_api::{Line, Loss, Outage, OutageCause, SearchTexts};
 use tracer_daemon::config::JournalTarget;
 use tracer_daemon::sink::RecordHub;
 use tracer_daemon::sink::journal::Journal;
@@ -147,4 +147,74 @@ fn skips_damaged_lines_and_removes_control_characters() {
     let (mut search, _) = open(&path, 64 << 20).1.search(Timestamp::MIN, &SearchTexts::default());
     let found = String::from_utf8(search.next_chunk(usize::MAX)).unwrap();
     assert_eq!(found, [line(1), line(4), line(5).replace("es-2", " [2J")].concat());
+}
+
+/// Returns the parsed lines of a search for all records.
+fn search_all(hub: &RecordHub) -> Vec<Line> {
+    let (mut search, _) = hub.search(time(0), &SearchTexts::default());
+    let text = String::from_utf8(search.next_chunk(usize::MAX)).unwrap();
+    text.lines().map(|line| tracer_api::read_line(line).unwrap()).collect()
+}
+
+#[test]
+fn a_search_has_each_flow_once_whether_its_fold_is_written_queued_or_open() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut journal, hub) = open(&dir.path().join("flows.jsonl"), 64 << 20);
+    hub.set_fold(Some(Duration::from_mins(5)));
+    let flows: Vec<_> = (1..=3000).map(|second| at(second, FlowRecord { drops: Vec::new(), ..healthy() })).collect();
+    let stored = hub.publish(&flows);
+    let written: Vec<_> = stored[..stored.len() - 3].iter().map(|record| record.line().clone()).collect();
+    journal.write(&written).unwrap();
+    let count = |line: &Line| if let Line::Record(record) = line { record.flow_count() } else { panic!("{line:?}") };
+    assert!(hub.folded_since().is_some() && stored.len() < 200);
+    assert_eq!(search_all(&hub).iter().map(count).sum::<u64>(), 3000);
+    assert!(hub.subscribe().0.iter().all(|record| record.count_repeats() == 0), "the backlog has single flows");
+}
+
+#[test]
+fn a_search_admits_what_neither_a_full_disk_nor_the_backlog_has() {
+    for (flows, is_lost) in [(100, false), (3000, true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("flows.jsonl");
+        // The rotation fails, because a folder has the name of the rotated file.
+        fs::create_dir(predecessor(&path)).unwrap();
+        let size = 6 * at(1, healthy()).line().len() as u64;
+        let hub = run_daemon(&path, size, &(1..=flows).map(|second| at(second, healthy())).collect::<Vec<_>>());
+        let notices: Vec<_> = search_all(&hub).into_iter().filter(|line| matches!(line, Line::Lost(_))).collect();
+        assert_eq!(notices, Vec::from_iter(is_lost.then_some(Line::Lost(Loss { events: 0, records: flows - 3 }))));
+    }
+}
+
+#[test]
+fn each_daemon_admits_the_time_since_its_predecessor_held_records() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, node) = (dir.path().join("flows.jsonl"), "n".repeat(253).into());
+    let ktime = |second| Ktime(0) + Duration::from_secs(second);
+    let mut restarts = Vec::new();
+    // Each daemon runs for 100 seconds. The second and the third one are killed.
+    for run in 0..10 {
+        let (mut journal, _) = open(&path, SMALL);
+        journal.resume(&node, time(run * 1000), Duration::from_secs(5));
+        restarts = journal.counts().restarts();
+        let (mut queue, thread) = journal.start(|| ()).unwrap();
+        queue.report_progress(ktime(run * 1000 + 100), epoch(), || ((run == 2).then(|| ktime(2010)), None));
+        if matches!(run, 1 | 2) {
+            drop(queue)
+        } else {
+            queue.finish(Vec::new(), time(run * 1000 + 100))
+        }
+        thread.join().unwrap();
+    }
+    let times = |outage: &Outage| (outage.cause, outage.since, outage.time);
+    for file in [failure_journal(&path), path] {
+        let text = fs::read_to_string(file).unwrap();
+        let notices: Vec<_> = text.lines().map(|line| times(&Outage::from_line(line.as_bytes()).unwrap())).collect();
+        assert_eq!(
+            notices,
+            [(1070, 2000), (2010, 3000)].map(|(since, end)| (OutageCause::Killed, time(since), time(end)))
+        );
+    }
+    let wanted = [(100, 4000), (4100, 5000), (5100, 6000), (6100, 7000), (7100, 8000), (8100, 9000)];
+    let wanted = wanted.map(|(since, until)| (OutageCause::Restart, time(since), time(until)));
+    assert_eq!(restarts.iter().map(times).collect::<Vec<_>>(), wanted);
 }
