@@ -31,7 +31,7 @@ pub(super) struct TracedCgroups {
     keys: Vec<u64>,
     version: Array<MapData, u64>,
     hooks: PacketHooks,
-    /// The path and the id of the mounted root.
+    /// The path and the id of the mounted root, if programs on packets can be attached.
     mount: Option<(PathBuf, u64)>,
     node: Option<NodeCgroups>,
     /// The cgroups outside of the pods whose sockets were traced.
@@ -117,7 +117,10 @@ impl TracedCgroups {
         let entries: Vec<_> = match &self.node {
             Some(node) => {
                 let is_caller = |id| self.callers.iter().any(|caller| caller.1 == id);
-                node.entries().filter(|(id, _)| !is_caller(*id)).chain(callers).chain([enabled]).collect()
+                // Without the programs on packets, the engine knows that no payload is read.
+                let reads_nothing = |place| place == cgroup_scope::NODE && self.mount.is_none();
+                let mark = |(id, place)| (id, if reads_nothing(place) { cgroup_scope::CALLERS } else { place });
+                node.entries().map(mark).filter(|(id, _)| !is_caller(*id)).chain(callers).chain([enabled]).collect()
             }
             None => Vec::new(),
         };
