@@ -32,6 +32,9 @@ conntrack: true
 # Read the DNS questions of pods, to report look-ups that fail. Only the names of failed look-ups are kept.
 dns: true
 
+# The new sockets a second that are described for each container, or "off". Further healthy connections are only counted.
+podBudget: 2000
+
 istio:
   # The namespace of istiod, where the daemon may read all ConfigMaps. The default is each of istio-system and
   # aks-istio-system that exists. If Helm cannot read the cluster, as in `helm template`, it is istio-system.

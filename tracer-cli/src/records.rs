@@ -15,6 +15,7 @@ pub(crate) mod names;
 mod outages;
 mod peers;
 mod recorded_gaps;
+mod shed_pods;
 mod source_state;
 mod stdin_copy;
 mod store;
@@ -295,7 +296,7 @@ impl SourceLine {
     fn time(&self) -> Option<Timestamp> {
         match self.parsed.as_ref().ok()? {
             Line::Record(record) => Some(record.time),
-            Line::Lost(_) => {
+            Line::Lost(_) | Line::Shed(_) => {
                 let (time, _) = tracer_api::split_time(self.text.as_bytes())?;
                 std::str::from_utf8(time).ok()?.parse().ok()
             }

@@ -122,6 +122,7 @@ impl TryFrom<RunArgs> for DaemonConfig {
             conntrack_stats,
             first_bytes,
             dns,
+            pod_budget,
             events,
             idle_probes,
             verdict_deadline,
@@ -179,6 +180,7 @@ impl TryFrom<RunArgs> for DaemonConfig {
             probes: ProbeConfig {
                 first_bytes,
                 dns: dns == Switch::On,
+                pod_budget: pod_budget.0,
                 cgroup2: cgroup,
                 idle: idle_probes,
                 max_sockets: memory.max_sockets(),

@@ -45,6 +45,9 @@ pub struct InventoryHeader {
     /// Whether the daemon's cgroup mount lacked pods of its node at the time `until`. Absent if it did not.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub blind: bool,
+    /// The workloads of which connections may be missing, because they were past their budget.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shed: Vec<crate::Shedding>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -145,7 +148,7 @@ impl InventoryLine {
 
 impl InventoryHeader {
     pub fn new(node: Name, since: Timestamp, until: Timestamp, evicted: u64) -> Self {
-        Self { version: VERSION.into(), node, since, until, evicted, blind: false }
+        Self { version: VERSION.into(), node, since, until, evicted, blind: false, shed: Vec::new() }
     }
 }
 

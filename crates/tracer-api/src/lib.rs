@@ -14,6 +14,7 @@ mod record;
 mod fold;
 mod outage;
 mod encode;
+mod shed;
 mod socket;
 mod batch;
 mod explain;
@@ -49,6 +50,7 @@ pub use record::{
     Line, Lookup, Loss, OTHER_HOSTS_TEXT, Record, RepeatedFlows, RevisedVerdict, SentPayload, Server, Symptom,
     read_line, split_time,
 };
+pub use shed::{ShedNotice, ShedTable, Shedding};
 pub use socket::{
     Backlog, DaemonVersion, EventCount, ExportStatus, FactsStatus, Hook, IstioVersion, KubernetesEventCounts,
     MemoryUsage, NameQuery, ObserveRequest, PodPlaces, RecordCounts, Refusal, Request, SearchTexts, Status, Versions,

@@ -1,7 +1,7 @@
 //! Lines of the journal and of the live stream: records (`docs/records.md`) and notices of loss.
 
 use crate::line::json_line;
-use crate::{Code, Fix, JsonLine, Step, VERSION};
+use crate::{Code, Fix, JsonLine, ShedNotice, Step, VERSION};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
@@ -15,6 +15,8 @@ pub enum Line {
     Record(Box<Record>),
     /// Records or events are missing at this place.
     Lost(Loss),
+    /// Connections or failures of one pod were only counted.
+    Shed(Box<ShedNotice>),
 }
 
 /// The reason why a line cannot be read.
@@ -511,6 +513,9 @@ pub fn read_line(line: &str) -> Result<Line, InvalidLine> {
         Ok(record) => return Err(InvalidLine::Version(record.version)),
         Err(invalid) => invalid,
     };
+    if let Some(notice) = read_json::<ShedNotice>(line.as_bytes()).ok().filter(|notice| notice.version == VERSION) {
+        return Ok(Line::Shed(Box::new(notice)));
+    }
     match (read_json::<LossNotice>(line.as_bytes()), read_json::<VersionOnly>(line.as_bytes())) {
         (Ok(LossNotice { version, lost, .. }), _) if version == VERSION => Ok(Line::Lost(lost)),
         (_, Ok(VersionOnly { version })) if version != VERSION => Err(InvalidLine::Version(version)),

@@ -146,6 +146,9 @@ pub struct Status {
     /// Dropped packets that the probes counted but did not report as events, because of the rate limit.
     #[serde(default)]
     pub limited_drop_events: u64,
+    /// The pods that were past their budget since the daemon's start, with the sums of their counts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shed: Vec<crate::Shedding>,
     /// The state of each kind of facts.
     pub facts: Vec<FactsStatus>,
     /// The files of `--facts`. Empty if the facts come from an API server.

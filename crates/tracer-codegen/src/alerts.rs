@@ -26,6 +26,7 @@ const PAIR_SUMMARY: &str = "{{ $labels.source_workload_namespace }}/{{ $labels.s
 /// The rejections that clients from the internet cause on every public gateway. An alert on them would never end.
 const BY_SCANNERS: &str = "meshtracer_flow_rejections_total{source_workload=\"unknown\",reason=~\"no-route|gateway-wrong-protocol\"} \
     or meshtracer_flow_rejections_total{source_workload=\"unknown\",cause=~\"host-not-served|server-name-unknown|server-name-missing|client-certificate-missing\"}";
+const WORKLOAD_SUMMARY: &str = "{{ $labels.workload_namespace }}/{{ $labels.workload }}";
 const REASON_LABEL: &str = "{{ $labels.reason }}";
 
 /// Returns the alerts on flows, and then those on mesh-tracer itself.
@@ -38,6 +39,24 @@ pub(crate) fn alert_rules() -> impl Iterator<Item = AlertRule> {
             duration: "5m",
             severity: "warning",
             summary: "{{ $labels.instance }}: {{ $labels.kind }}".into(),
+            anchor: "alerts",
+        },
+        AlertRule {
+            name: "MeshTracerFailuresSampled",
+            meaning: "a workload has more failures than its budget, so the metrics of failures and rejections are too low for it (see `mesh-tracer why`)",
+            expression: "sum by (workload, workload_namespace) (rate(meshtracer_shed_failures_total[5m])) > 0".into(),
+            duration: "5m",
+            severity: "warning",
+            summary: WORKLOAD_SUMMARY.into(),
+            anchor: "alerts",
+        },
+        AlertRule {
+            name: "MeshTracerOverBudget",
+            meaning: "a workload opens or accepts more connections than its budget, so the metrics of flows are too low for it",
+            expression: "sum by (workload, workload_namespace) (rate(meshtracer_shed_sockets_total[5m])) > 0".into(),
+            duration: "15m",
+            severity: "info",
+            summary: WORKLOAD_SUMMARY.into(),
             anchor: "alerts",
         },
         AlertRule {

@@ -214,6 +214,12 @@ kind: ClusterRoleBinding"#,
         {{- if not (dig "dns" true .Values.AsMap) }}
         - --dns=off
         {{- end }}
+        {{- $budget := dig "podBudget" 2000 .Values.AsMap }}
+        {{- if has (toString $budget) (list "off" "false") }}
+        - --pod-budget=off
+        {{- else if ne (int $budget) 2000 }}
+        - --pod-budget={{ int $budget }}
+        {{- end }}
         {{- if ne (.Values.istio.namespace | default "istio-system") "istio-system" }}
         - --istio-namespace={{ .Values.istio.namespace }}
         {{- end }}

@@ -65,7 +65,7 @@ const PAIR_AT_REPORTER: &str = "{{source_workload_namespace}}/{{source_workload}
     {{destination_workload_namespace}}/{{destination_workload}} (Service {{destination_service_name}}), at the {{reporter}}";
 
 /// The rows, each with a title and its panels.
-const ROWS: [(&str, &[Panel]); 5] = [
+const ROWS: [(&str, &[Panel]); 6] = [
     (
         "Flows",
         &[
@@ -167,6 +167,25 @@ const ROWS: [(&str, &[Panel]); 5] = [
                 "cps",
                 "resets, {{direction}} on the {{leg}} leg",
                 "sum by (direction, leg) (rate(meshtracer_resets_total[$__rate_interval]))",
+            ),
+        ],
+    ),
+    (
+        "Past the budget",
+        &[
+            panel(
+                "Sockets that were only counted",
+                "The panels of flows lack at most this many flows of these workloads.",
+                "cps",
+                "{{workload_namespace}}/{{workload}} {{kind}}",
+                r#"sum by (workload_namespace, workload, kind) (rate(meshtracer_shed_sockets_total{workload_namespace=~"$namespace"}[$__rate_interval]))"#,
+            ),
+            panel(
+                "Failures that were only counted",
+                "The panels of failures and rejections have only a sample for these workloads.",
+                "cps",
+                "{{workload_namespace}}/{{workload}} {{kind}}",
+                r#"sum by (workload_namespace, workload, kind) (rate(meshtracer_shed_failures_total{workload_namespace=~"$namespace"}[$__rate_interval]))"#,
             ),
         ],
     ),

@@ -12,10 +12,11 @@ use source::{JsonType, JsonTypes, Member, Shape, TypeForm};
 const SOURCE_FOLDER: &str = "crates/tracer-api/src";
 
 /// Each kind of output with its type. The page has these types, and all types that they contain.
-const OUTPUTS: [(&str, &str); 18] = [
+const OUTPUTS: [(&str, &str); 19] = [
     ("a line of a journal, of `replay` or of `observe -o json`", "Record"),
     ("a notice of loss among these lines", "LossNotice"),
     ("a notice of loss with its time, and a line of `FILE.state`", "Outage"),
+    ("a notice of a pod that is [past its budget](load.md)", "ShedNotice"),
     ("`explain -o json`", "ExplainAnswer"),
     ("an invalid line of `--batch` or `--calls`", "BatchError"),
     ("`why -o json`", "WhyAnswer"),

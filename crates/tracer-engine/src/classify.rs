@@ -27,7 +27,8 @@ pub(crate) use unpushed_mtls::{describe_unpushed, find_headless_mtls, find_plain
 
 use crate::evidence::{CollectContext, Evidence, EvidenceList, awaits_http_answer, collect};
 use crate::flow::{
-    FlowView, LegSocket, MAX_CONNECT_TIME, SocketRole, TunnelledEnd, is_inbound_passthrough, is_nodes_own_client,
+    FlowView, LegSocket, MAX_CONNECT_TIME, ProxyLookalike, SocketRole, TunnelledEnd, is_inbound_passthrough,
+    is_nodes_own_client,
 };
 use crate::record::Reporter;
 use calls::Calls;
@@ -416,18 +417,27 @@ fn reporter(index: &Index, flow: &FlowView<'_>, attached: Ktime) -> Option<Repor
     match (flow.root.client.as_ref(), flow.root.server.as_ref()) {
         (Some(client), _) => match client.role {
             SocketRole::Proxy if flow.root.ambiguous || flow.is_proxy_internal || client.adopted => None,
+            // Without the accepted connection, a proxy's own one looks like an application that imitates the proxy.
+            SocketRole::Proxy if flow.may_lack_parent() => None,
+            SocketRole::App if client.lookalike == Some(ProxyLookalike::ZtunnelMark) && flow.may_lack_sockets() => None,
             SocketRole::App if is_tunnel_of_waypoint(index, client) => None,
             SocketRole::App | SocketRole::Proxy => Some(Reporter::Source),
             SocketRole::Local if flow.is_from_tunnel => Some(Reporter::Destination),
             _ => None,
         },
+        // The client is on this node, so this is a part of a flow that was left out.
+        (None, Some(server)) if flow.may_lack_sockets_of(server.socket.remote.ip) => None,
         (None, Some(server)) => match server.role {
             // An HBONE tunnel is not a flow itself. The flows inside it appear as ztunnel's connections to the
             // application.
             SocketRole::Inbound if server.socket.local.port == HBONE_PORT => None,
             SocketRole::Accepted if server.socket.local.port == HBONE_PORT && is_in_waypoint(index, server) => None,
             SocketRole::Inbound if !may_be_older(server) => Some(Reporter::Destination),
-            SocketRole::Accepted if may_be_older(server) && is_behind_ztunnel(index, server) => None,
+            SocketRole::Accepted
+                if (may_be_older(server) || flow.may_lack_sockets()) && is_behind_ztunnel(index, server) =>
+            {
+                None
+            }
             SocketRole::Accepted if !is_from_this_node(server.socket.remote.ip) => Some(Reporter::Destination),
             _ => None,
         },

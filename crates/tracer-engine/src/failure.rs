@@ -177,7 +177,9 @@ impl FailureTracker {
         seen.host = first_payload.and_then(gateway::named_host).cloned();
         seen.is_at_gateway = is_of_gateway && view.role == SocketRole::Accepted;
         self.clues.note_sighting(&seen);
-        if seen.is_first && view.is_primary && view.verdict.is_none() && !matches!(seen.sign, Sign::Hung) {
+        // A flow that was seen only in part is never rejected, so its record cannot stand for the failure.
+        let awaits_verdict = view.is_primary && view.verdict.is_none() && !view.is_adopted;
+        if seen.is_first && awaits_verdict && !matches!(seen.sign, Sign::Hung) {
             self.first_requests.hold(seen, first_payload);
         } else if !seen.is_reported_by_its_flow() {
             self.groups.add(seen, || first_payload.cloned());
@@ -199,7 +201,14 @@ impl FailureTracker {
 
     /// Returns the record of a group, unless the group is no failure or waits for more facts. With `is_last`, no group
     /// waits.
-    pub(crate) fn judge(&mut self, index: &Index, group: Group, at: Ktime, is_last: bool) -> Option<FlowRecord> {
+    pub(crate) fn judge(
+        &mut self,
+        index: &Index,
+        flows: &FlowTable,
+        group: Group,
+        at: Ktime,
+        is_last: bool,
+    ) -> Option<FlowRecord> {
         let knowledge = self.knowledge(index);
         let misses = index.count_misses();
         let case = knowledge.case(&group.seen, group.first_payload.as_ref(), group.last);
@@ -211,6 +220,6 @@ impl FailureTracker {
             self.groups.postpone(group, deadline);
             return None;
         }
-        report::failure_record(&case, &group, finding?)
+        report::failure_record(&case, flows, &group, finding?)
     }
 }

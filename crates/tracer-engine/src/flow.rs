@@ -10,6 +10,7 @@ mod reported;
 mod role;
 mod room;
 mod sharded_map;
+mod shed;
 mod shifted_user;
 mod socket_view;
 mod tproxy;
@@ -34,6 +35,7 @@ use due::DueQueue;
 use reported::ReportedFlow;
 use rustc_hash::{FxBuildHasher, FxHashMap};
 use sharded_map::ShardedMap;
+use shed::ShedNamespaces;
 use slab::Slab;
 use smallvec::SmallVec;
 use std::net::IpAddr;
@@ -106,6 +108,7 @@ pub struct FlowTable {
     last_serial: u64,
     /// The number of kernel events that were lost so far.
     events_lost: u64,
+    shed: ShedNamespaces,
     /// The ports of listeners that were open before the tracer started, with the listeners' network namespaces.
     older_listeners: FxHashMap<u16, SmallVec<[NetNs; 2]>>,
     /// An index into `reported`. The search for the next flow to evict begins there.
@@ -190,6 +193,7 @@ impl FlowTable {
             connecting: FxHashMap::default(),
             last_serial: 0,
             events_lost: 0,
+            shed: ShedNamespaces::default(),
             older_listeners: FxHashMap::default(),
             eviction_cursor: 0,
         }

@@ -24,6 +24,7 @@ mod lookups;
 mod missing_facts;
 mod network_policy;
 mod proxy_logs;
+mod shedding;
 mod sidecar_address;
 mod writer;
 
@@ -37,6 +38,7 @@ use lookups::{LookupJudge, WaitingLookup};
 use missing_facts::MissingFacts;
 use network_policy::PolicyJudge;
 use record::{DropsRecord, FactsRecord, FlowEnd, FlowId, FlowOutcome, Record};
+use shedding::ShedTallies;
 use sidecar_address::{NetnsAddresses, is_call_to_sidecar_address};
 use socket::{
     CgroupOwner, ConntrackFull, DropCount, DroppedSegment, KernelEvent, LookupEvent, ShedEvent, Socket, SocketChange,
@@ -61,6 +63,7 @@ pub struct Engine {
     classifier: Classifier,
     failures: FailureTracker,
     lookups: LookupJudge,
+    shed_tallies: ShedTallies,
     missing_facts: MissingFacts,
     policies: PolicyJudge,
     /// The value of [`EngineConfig::first_bytes`].
@@ -217,6 +220,7 @@ impl Engine {
             }),
             failures: FailureTracker::default(),
             lookups: LookupJudge::default(),
+            shed_tallies: ShedTallies::default(),
             missing_facts: MissingFacts::default(),
             policies: PolicyJudge::default(),
             reads_payload: first_bytes,
@@ -259,7 +263,7 @@ impl Engine {
                 self.advance(event.at, emit);
                 self.judge_lookup(event.into(), self.now, false, emit);
             }
-            Input::Shed(event) => self.advance(event.at, emit),
+            Input::Shed(event) => self.apply_shed_event(event, emit),
             Input::DropCount(DropCount { at, reason, between, count }) => {
                 self.advance(at, emit);
                 let identity = |ip| self.index.resolve(ip, at);
@@ -301,11 +305,14 @@ impl Engine {
         while let Some((at, lookup)) = self.lookups.pop_due(Ktime(u64::MAX)) {
             self.judge_lookup(lookup, at, true, emit);
         }
+        self.report_shedding(Ktime(u64::MAX), emit);
     }
 
     /// Returns when the engine needs the next `Input::Tick`.
     pub fn next_tick(&self) -> Option<Ktime> {
-        self.flows.next_due().into_iter().chain(self.failures.next_due()).chain(self.lookups.next_due()).min()
+        let due =
+            [self.flows.next_due(), self.failures.next_due(), self.lookups.next_due(), self.shed_tallies.next_due()];
+        due.into_iter().flatten().min()
     }
 
     /// Returns the facts, for example for an answer of `explain`.
@@ -436,6 +443,7 @@ impl Engine {
         while let Some((at, lookup)) = self.lookups.pop_due(self.now) {
             self.judge_lookup(lookup, at, false, emit);
         }
+        self.report_shedding(self.now, emit);
         // If the kernel drops a SYN from another node, this node has no socket of the connection. Such an attempt also
         // gets a record.
         while let Some((at, serial, drops)) = self.flows.pop_unmatched_syn(self.now) {
@@ -449,7 +457,7 @@ impl Engine {
     fn judge_failures(&mut self, now: Ktime, is_last: bool, emit: &mut impl FnMut(Record)) {
         for _ in 0..if is_last { usize::MAX } else { MAX_FLOWS_PER_CALL } {
             let Some((at, group)) = self.failures.pop_due(now) else { break };
-            if let Some(record) = self.failures.judge(&self.index, group, at, is_last) {
+            if let Some(record) = self.failures.judge(&self.index, &self.flows, group, at, is_last) {
                 self.conclude_record(record, Occasion::Failure, emit);
             }
         }

@@ -3,7 +3,7 @@
 pub use tracer_istio::mesh::index::{Attribution, DataplaneMode, PodIdentity, UnknownReason};
 pub use tracer_istio::party::Party;
 
-use crate::socket::{Handshake, Lookup};
+use crate::socket::{Handshake, Lookup, ShedCounts};
 use smallvec::SmallVec;
 use std::borrow::Cow;
 use std::net::IpAddr;
@@ -31,6 +31,8 @@ pub enum Record {
     /// The records of DNS look-ups come this way too, each with an ID of its own. Those with the scope
     /// [`VerdictScope::Lookup`] have no `Failure`.
     Failure(Box<FlowRecord>),
+    /// What the probes have only counted of a pod that is past its budget.
+    Shed(Box<ShedRecord>),
     /// A count of packets that the kernel dropped.
     Drops(DropsRecord),
     /// The number of known objects of one kind, such as Service. It is emitted after each update of these objects.
@@ -246,6 +248,19 @@ pub struct DropsRecord {
     /// pair of addresses separately.
     pub between: Option<(Attribution, Attribution)>,
     pub count: u64,
+}
+
+/// The counts of one container since its last such record. At least one is not 0.
+#[derive(Clone, PartialEq, Debug)]
+pub struct ShedRecord {
+    pub at: Ktime,
+    pub since: Ktime,
+    /// The address of the pod, or a loopback address if no other one is known.
+    pub ip: IpAddr,
+    pub owner: Attribution,
+    pub counts: ShedCounts,
+    /// Whether an address with which a failure was counted has no record of a failure.
+    pub hides_peers: bool,
 }
 
 /// How many objects of one kind the engine knows, and which of them it cannot read in full.

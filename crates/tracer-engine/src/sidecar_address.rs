@@ -36,6 +36,10 @@ pub(crate) fn is_call_to_sidecar_address(event: &SocketEvent) -> bool {
 }
 
 impl NetnsAddresses {
+    pub(crate) fn get(&self, netns: NetNs) -> Option<IpAddr> {
+        self.0.get(&netns).copied()
+    }
+
     pub(crate) fn note_socket(&mut self, SocketEvent { socket, change, .. }: &SocketEvent) {
         let Socket { local, owner, .. } = socket;
         let is_opening =

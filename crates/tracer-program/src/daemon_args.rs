@@ -3,7 +3,7 @@
 use crate::otlp_args::OtlpArgs;
 use crate::socket::DEFAULT_SOCKET;
 use crate::source::KubeArgs;
-use crate::values::{FoldArg, SizeArg, parse_duration, parse_listen_address};
+use crate::values::{BudgetArg, FoldArg, SizeArg, parse_duration, parse_listen_address};
 use clap::{Args, ValueEnum};
 use ipnet::IpNet;
 use std::net::SocketAddr;
@@ -76,6 +76,10 @@ pub struct RunArgs {
     /// failed look-ups are kept. `--first-bytes off` turns this off too
     #[arg(long, value_name = "ON|OFF", default_value = "on")]
     pub dns: Switch,
+    /// Describe at most this many new sockets a second for each container, which can save up 15 seconds of them.
+    /// Further healthy connections are only counted. With `off`, that happens only while the daemon is behind
+    #[arg(long, value_name = "N|off", default_value = "2000")]
+    pub pod_budget: BudgetArg,
     /// Set the time limit for a verdict, counted from when the connection is established. The verdict can come later if
     /// a proxy is still connecting, a pod is missing from the facts, or neither side has sent data
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_duration)]

@@ -25,6 +25,25 @@ impl FromStr for SizeArg {
     }
 }
 
+/// The largest value of `--pod-budget`. No daemon describes so many sockets a second.
+const MAX_BUDGET: u32 = 1_000_000;
+
+/// A number of sockets a second, or `None` for `off`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BudgetArg(pub Option<u32>);
+
+impl FromStr for BudgetArg {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.parse() {
+            Ok(budget @ 1..=MAX_BUDGET) => Ok(Self(Some(budget))),
+            _ if text == "off" => Ok(Self(None)),
+            _ => Err(format!("expected a number from 1 to {MAX_BUDGET}, or off")),
+        }
+    }
+}
+
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let duration: SignedDuration =
         text.parse().map_err(|_| "expected a duration such as 2s, 500ms or 1m30s".to_owned())?;
@@ -68,6 +87,14 @@ pub fn parse_listen_address(text: &str) -> Result<SocketAddr, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_budget_is_a_positive_number_or_off() {
+        assert_eq!(["1", "off"].map(str::parse), [Ok(BudgetArg(Some(1))), Ok(BudgetArg(None))]);
+        for text in ["0", "-1", "1000001", "on", "", "2k"] {
+            assert!(text.parse::<BudgetArg>().is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn the_last_number_of_a_listen_address_is_the_port() {

@@ -140,7 +140,7 @@ impl RecordOwner {
         }
     }
 
-    fn from_identity(identity: &Attribution) -> Option<Self> {
+    pub fn from_identity(identity: &Attribution) -> Option<Self> {
         match identity {
             Attribution::Pod(pod) | Attribution::Tombstone(pod) => Some(Self::Pod(pod.pod.clone())),
             Attribution::Node(name) => Some(Self::Node(name.clone())),

@@ -7,6 +7,7 @@
 
 pub mod file;
 mod recent;
+mod shed;
 
 use jiff::{SignedDuration, Timestamp};
 use recent::RecentConnections;
@@ -48,6 +49,7 @@ pub struct Inventory {
     last_evicted: Timestamp,
     /// Whether the daemon's cgroup mount lacks pods of its node now.
     is_blind: bool,
+    shed: tracer_api::ShedTable,
 }
 
 /// An inventory that several threads use. In the daemon, the engine adds connections, and the socket and
@@ -125,6 +127,7 @@ impl Inventory {
             evicted: 0,
             last_evicted: Timestamp::MIN,
             is_blind: false,
+            shed: tracer_api::ShedTable::default(),
         }
     }
 
@@ -272,6 +275,7 @@ impl Inventory {
     pub fn expire(&mut self, now: Timestamp) {
         let begin = now.checked_sub(LIFETIME).unwrap_or(Timestamp::MIN);
         self.since = self.since.max(begin);
+        self.shed.expire(begin);
         if self.last_evicted < begin {
             self.evicted = 0;
         }

@@ -6,9 +6,10 @@ use crate::fold::FoldMember;
 use jiff::Timestamp;
 use std::sync::{Arc, OnceLock};
 use tracer_api::{
-    FoldedFlow, JsonLine, LOSS_TEXT, Loss, Origin, Outage, OutageCause, Record, RepeatedFlows, hash_handshake,
+    FoldedFlow, JsonLine, LOSS_TEXT, Loss, Origin, Outage, OutageCause, Record, RepeatedFlows, ShedNotice, Shedding,
+    hash_handshake,
 };
-use tracer_engine::record::{FlowRecord, VerdictScope};
+use tracer_engine::record::{FlowRecord, ShedRecord, VerdictScope};
 use tracer_istio::net::Ktime;
 use tracer_istio::verdict::Class;
 use tracer_system::clock::Epoch;
@@ -39,6 +40,8 @@ enum OutputContent {
     Folded(Arc<OutputRecord>, Vec<FoldMember>),
     /// A notice of loss: a line with the number of kernel events and records that were lost.
     Lost(Ktime, Loss),
+    /// A notice of what was only counted of one pod.
+    Shed(Box<ShedRecord>),
     /// A line that an earlier daemon on this node wrote to the journal.
     FromJournal(Timestamp),
 }
@@ -56,6 +59,10 @@ impl OutputRecord {
 
     pub fn from_loss(at: Ktime, loss: Loss, origin: &Arc<Origin>, epoch: Epoch) -> Arc<Self> {
         Self::new(OutputContent::Lost(at, loss), OnceLock::new(), origin, epoch)
+    }
+
+    pub fn from_shed(record: Box<ShedRecord>, origin: &Arc<Origin>, epoch: Epoch) -> Arc<Self> {
+        Self::new(OutputContent::Shed(record), OnceLock::new(), origin, epoch)
     }
 
     pub fn from_journal(time: Timestamp, line: JsonLine, origin: &Arc<Origin>, epoch: Epoch) -> Arc<Self> {
@@ -79,8 +86,13 @@ impl OutputRecord {
         match &self.content {
             OutputContent::Flow(record, _) => Some(record),
             OutputContent::Folded(last, _) => last.flow(),
-            OutputContent::Lost(..) | OutputContent::FromJournal(_) => None,
+            OutputContent::Lost(..) | OutputContent::Shed(_) | OutputContent::FromJournal(_) => None,
         }
+    }
+
+    /// Returns the counts, if this is the notice of a pod that is past its budget.
+    pub fn shedding(&self) -> Option<Shedding> {
+        if let OutputContent::Shed(record) = &self.content { Some(Shedding::new(record, self.epoch)) } else { None }
     }
 
     pub fn origin(&self) -> &Origin {
@@ -98,6 +110,7 @@ impl OutputRecord {
                 self.to_public().map(|record| record.to_line()).unwrap_or_default()
             }
             OutputContent::Lost(at, loss) => loss.to_line(self.epoch.at(*at), &self.origin.node),
+            OutputContent::Shed(record) => ShedNotice::new(Shedding::new(record, self.epoch), &self.origin).to_line(),
             // This branch is never reached, because `from_journal` has already set the line.
             OutputContent::FromJournal(_) => JsonLine::default(),
         })
@@ -140,7 +153,7 @@ impl OutputRecord {
                     || record.verdict.class == Class::Rejected
                     || matches!(record.revises, Some((Class::Rejected, _)))
             }
-            OutputContent::Lost(..) => true,
+            OutputContent::Lost(..) | OutputContent::Shed(_) => true,
             OutputContent::Folded(..) | OutputContent::FromJournal(_) => false,
         }
     }
@@ -151,13 +164,18 @@ impl OutputRecord {
     }
 
     pub fn owner(&self) -> RecordOwner {
-        self.flow().map_or(RecordOwner::Unknown, RecordOwner::of)
+        match &self.content {
+            OutputContent::Shed(record) => RecordOwner::from_identity(&record.owner).unwrap_or(RecordOwner::Unknown),
+            _ => self.flow().map_or(RecordOwner::Unknown, RecordOwner::of),
+        }
     }
 
     pub fn time(&self) -> Timestamp {
         match self.content {
             OutputContent::FromJournal(time) => time,
-            OutputContent::Flow(..) | OutputContent::Folded(..) | OutputContent::Lost(..) => self.epoch.at(self.at()),
+            OutputContent::Flow(..) | OutputContent::Folded(..) | OutputContent::Lost(..) | OutputContent::Shed(_) => {
+                self.epoch.at(self.at())
+            }
         }
     }
 
@@ -183,6 +201,7 @@ impl OutputRecord {
             OutputContent::Flow(record, _) => record.at,
             OutputContent::Folded(last, _) => last.at(),
             OutputContent::Lost(at, _) => *at,
+            OutputContent::Shed(record) => record.at,
             OutputContent::FromJournal(_) => Ktime(0),
         }
     }

@@ -5,7 +5,7 @@ mod joined;
 
 pub use joined::{JoinedReplay, PlayedTape, ReplayItem};
 
-use crate::aggregate::{Emit, FlowAggregator};
+use crate::aggregate::{FlowAggregator, Repetition};
 use crate::fold::RecordFolder;
 use crate::output::OutputRecord;
 use crate::tape::{TapeError, TapeHeader, TapeInput};
@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tracer_api::{Loss, Origin};
 use tracer_engine::Engine;
-use tracer_engine::record::Record;
+use tracer_engine::record::{FlowRecord, Record};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Ktime;
 use tracer_objects::{IstioInstallation, LowerError};
@@ -124,14 +124,13 @@ impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Replay<I> {
         }
         let tick = if let TapeInput::Tick(now) = input { Some(now) } else { None };
         let Self { engine, aggregator, records, origin, epoch, .. } = self;
-        let emit = &mut |flow, repeated| records.push_back(OutputRecord::from_flow(flow, repeated, origin, *epoch));
         match input.into_input(&self.istio) {
-            Ok(Some(input)) => engine.handle(input, &mut |record| aggregate(record, aggregator, emit)),
+            Ok(Some(input)) => engine.handle(input, &mut |record| output(record, aggregator, records, origin, *epoch)),
             Ok(None) => {}
             Err(error) => self.counts.unreadable.push(error),
         }
         if let Some(now) = tick {
-            aggregator.tick(now, emit);
+            aggregator.tick(now, &mut queue_flows(records, origin, *epoch));
         }
         self.fold(folded, |folder, out| tick.into_iter().for_each(|now| folder.tick(now, out)));
     }
@@ -140,9 +139,8 @@ impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Replay<I> {
         self.has_ended = true;
         let folded = self.records.len();
         let Self { engine, aggregator, records, origin, epoch, .. } = self;
-        let emit = &mut |flow, repeated| records.push_back(OutputRecord::from_flow(flow, repeated, origin, *epoch));
-        engine.drain(&mut |record| aggregate(record, aggregator, emit));
-        aggregator.drain(emit);
+        engine.drain(&mut |record| output(record, aggregator, records, origin, *epoch));
+        aggregator.drain(&mut queue_flows(records, origin, *epoch));
         self.fold(folded, RecordFolder::drain);
     }
 
@@ -173,13 +171,33 @@ impl<I: Iterator<Item = Result<TapeInput, TapeError>>> Iterator for Replay<I> {
     }
 }
 
-/// Passes the records of flows and failures to the aggregator. Ignores the engine's other kinds of records, because the
-/// daemon does not write them to its journal either.
-fn aggregate(record: Record, aggregator: &mut FlowAggregator, emit: &mut Emit<'_>) {
+type RecordQueue = VecDeque<Arc<OutputRecord>>;
+
+fn queue_flows(
+    records: &mut RecordQueue,
+    origin: &Arc<Origin>,
+    epoch: Epoch,
+) -> impl FnMut(Box<FlowRecord>, Option<Repetition>) {
+    move |flow, repeated| records.push_back(OutputRecord::from_flow(flow, repeated, origin, epoch))
+}
+
+/// Passes the records of flows and failures to the aggregator, and queues the notices. Ignores the engine's other kinds
+/// of records, because the daemon does not write them to its journal either.
+fn output(
+    record: Record,
+    aggregator: &mut FlowAggregator,
+    records: &mut RecordQueue,
+    origin: &Arc<Origin>,
+    epoch: Epoch,
+) {
+    if let Record::Shed(shed) = record {
+        return records.push_back(OutputRecord::from_shed(shed, origin, epoch));
+    }
+    let emit = &mut queue_flows(records, origin, epoch);
     match record {
         Record::Flow(flow) => aggregator.take_flow(flow, emit),
         Record::Connecting(flow) => aggregator.take_interim(flow, emit),
         Record::Failure(failure) => aggregator.take_failure(failure, emit),
-        Record::End(_) | Record::Drops(_) | Record::Facts(_) | Record::Request { .. } => {}
+        Record::Shed(_) | Record::End(_) | Record::Drops(_) | Record::Facts(_) | Record::Request { .. } => {}
     }
 }

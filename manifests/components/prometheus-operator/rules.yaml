@@ -105,6 +105,32 @@ spec:
           A node loses kernel events, so some flows are missing or `undetermined`.
         runbook: >-
           docs/reasons.md#alerts
+    - alert: MeshTracerFailuresSampled
+      expr: >-
+        sum by (workload, workload_namespace) (rate(meshtracer_shed_failures_total[5m])) > 0
+      for: 5m
+      labels:
+        severity: warning
+      annotations:
+        summary: >-
+          {{ $labels.workload_namespace }}/{{ $labels.workload }}
+        description: >-
+          A workload has more failures than its budget, so the metrics of failures and rejections are too low for it (see `mesh-tracer why`).
+        runbook: >-
+          docs/reasons.md#alerts
+    - alert: MeshTracerOverBudget
+      expr: >-
+        sum by (workload, workload_namespace) (rate(meshtracer_shed_sockets_total[5m])) > 0
+      for: 15m
+      labels:
+        severity: info
+      annotations:
+        summary: >-
+          {{ $labels.workload_namespace }}/{{ $labels.workload }}
+        description: >-
+          A workload opens or accepts more connections than its budget, so the metrics of flows are too low for it.
+        runbook: >-
+          docs/reasons.md#alerts
     - alert: MeshTracerFactsMissing
       expr: >-
         min by (instance, kind) (meshtracer_facts_synced) == 0

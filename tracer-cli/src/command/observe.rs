@@ -296,6 +296,7 @@ impl<'o> Observer<'o> {
         }
         coverage.extend(self.open_outcome.clone().filter(|_| !self.classes.iter().any(|class| guard.fails_on(class))));
         coverage.extend(self.unreadable.find_gap().into_iter().chain(self.gaps.find_gaps()));
+        coverage.extend(self.source.shed.find_gaps(|shed| self.subject.is_about_pod(shed)));
         coverage.extend(self.source.find_other_nodes(source, question.range));
         coverage
     }

@@ -6,8 +6,10 @@ use crate::client::{self, DaemonClient};
 use crate::records::RecordSource;
 use bytesize::ByteSize;
 use futures_util::StreamExt;
+use jiff::Timestamp;
+use std::cmp::Reverse;
 use std::io::{self, Write};
-use tracer_api::{EventCount, ExportStatus, FactsStatus, Hook, KubernetesEventCounts, Status};
+use tracer_api::{EventCount, ExportStatus, FactsStatus, Hook, KubernetesEventCounts, Shedding, Status};
 use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::Kind;
 use tracer_program::exit::{CommandAnswer, CommandError, keep_result};
@@ -72,6 +74,21 @@ pub(super) fn find_problems(status: &Status) -> Vec<String> {
     status.cgroup_problem.iter().cloned().chain(unready).chain(hooks).chain(facts).chain(outputs).collect()
 }
 
+/// Writes a line for each of the pods that were last past their budget.
+fn write_shed(shed: &[Shedding], now: Timestamp, out: &mut (impl Write + ?Sized)) -> io::Result<()> {
+    const MAX_LINES: usize = 10;
+    let mut pods: Vec<&Shedding> = shed.iter().collect();
+    pods.sort_by_key(|pod| Reverse(pod.until));
+    for pod in pods.iter().take(MAX_LINES) {
+        let age = format_age(now.duration_since(pod.until).as_secs().max(0).unsigned_abs());
+        writeln!(out, "budget   {} was past it {age} ago; only counted: {}", pod.name(), pod.describe_counts())?;
+    }
+    if pods.len() > MAX_LINES {
+        writeln!(out, "budget   and {} more; see -o json", pods.len() - MAX_LINES)?;
+    }
+    Ok(())
+}
+
 fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()> {
     let Status {
         version: _,
@@ -89,6 +106,7 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
         untracked_sockets,
         late_events,
         limited_drop_events,
+        shed,
         facts,
         facts_files: _,
         istio: _,
@@ -131,6 +149,7 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
             "drops    {limited_drop_events} counted, but not reported one by one, because there were too many"
         )?;
     }
+    write_shed(shed, *time, out)?;
     if *untracked_sockets > 0 {
         writeln!(out, "sockets  {untracked_sockets} not tracked, because the socket table was full")?;
     }

@@ -16,6 +16,7 @@ mod proxy_logs;
 mod reconcile;
 mod repair;
 mod routes;
+mod samples;
 mod search;
 mod series;
 mod state;
@@ -224,6 +225,7 @@ async fn find_answer(
         journal_search::search_peers(journals, &subject, range, &mut result.state)?;
     }
     let mut coverage = gaps::find_coverage(&result, &answer, source, question);
+    coverage.extend(result.state.shed.find_gaps(|shed| subject.is_in(&shed.into())));
     coverage.extend(result.flows.gateways.find_gaps(subject.can_be_host() && answer.nodes.is_empty()));
     coverage.extend(gaps::find_open_outcome(&answer, &options.guard));
     Ok(ConcludedAnswer::new(answer, coverage, ends_with_recording))

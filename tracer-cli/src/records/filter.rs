@@ -6,7 +6,7 @@ use super::RecordEndpoint;
 use crate::names::{Destination, DestinationHost, DestinationPort, NameKind, NameReading, ObjectName};
 use ipnet::IpNet;
 use std::mem::discriminant;
-use tracer_api::{Record, SearchTexts};
+use tracer_api::{Record, SearchTexts, Shedding};
 
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Filters(pub Vec<Filter>);
@@ -86,6 +86,21 @@ impl Filters {
         })
     }
 
+    /// Returns whether a record of this pod can pass the filters, as far as they name pods.
+    pub(crate) fn is_about_pod(&self, shed: &Shedding) -> bool {
+        let conditions = |negated| self.0.iter().filter(move |own| own.negated == negated).map(|own| &own.condition);
+        let is_left_out = |own: &FilterCondition| {
+            use FilterCondition::{Ip, Namespace, Pod, Workload};
+            matches!(own, Namespace(_) | Pod(_) | Workload(_) | Ip(_)) && own.names_pod(shed) == Some(true)
+        };
+        // `-n shop --pod web` asks about one pod, and not about its whole namespace.
+        let names = |of_namespace: bool| {
+            let own = conditions(false).filter(|own| matches!(own, FilterCondition::Namespace(_)) == of_namespace);
+            own.filter_map(|own| own.names_pod(shed)).reduce(|one, other| one || other)
+        };
+        !conditions(true).any(is_left_out) && names(false).or_else(|| names(true)).unwrap_or(true)
+    }
+
     /// Removes the filters that a record meets, and those that are negated.
     pub(crate) fn remove_met(&mut self, record: &Record) {
         self.0.retain(|filter| !filter.negated && !filter.condition.is_met(record));
@@ -120,6 +135,33 @@ impl Filters {
 }
 
 impl FilterCondition {
+    /// Returns whether the condition names this pod, or `None` if it names no pods.
+    fn names_pod(&self, shed: &Shedding) -> Option<bool> {
+        let has_name = |name: &ObjectName| {
+            let Some(namespace) = shed.namespace.as_deref() else { return false };
+            name.readings().iter().any(|own| {
+                shed.pod.as_deref().is_some_and(|pod| own.is_pod(namespace, pod))
+                    || shed
+                        .workload
+                        .as_deref()
+                        .is_some_and(|name| own.is_workload(namespace, None, name) || own.is_service(namespace, name))
+            })
+        };
+        Some(match self {
+            Self::Namespace(name) => shed.namespace.as_deref() == Some(name.as_str()),
+            Self::Pod(name) | Self::FromPod(name) | Self::ToPod(name) | Self::Workload(name) => has_name(name),
+            Self::From(party) | Self::To(party) => match &party.host {
+                DestinationHost::Ip(ip) => *ip == shed.ip,
+                DestinationHost::Dns(_) => return None,
+                DestinationHost::Object(name) => has_name(name),
+            },
+            Self::Ip(range) | Self::FromIp(range) | Self::ToIp(range) => range.contains(&shed.ip),
+            Self::Port(_) | Self::Class(_) | Self::Reason(_) | Self::Cause(_) | Self::Reporter(_) | Self::Failure => {
+                return None;
+            }
+        })
+    }
+
     /// Returns whether one report of a connection can meet the condition while the other node's report does not.
     fn can_differ_between_reports(&self) -> bool {
         matches!(self, Self::Class(_) | Self::Reason(_) | Self::Cause(_) | Self::Reporter(_))

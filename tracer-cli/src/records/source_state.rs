@@ -3,6 +3,7 @@
 use super::daemon_history::{DaemonHistory, check_state, check_window};
 use super::outages::{Outages, leave_out};
 use super::peers::RemotePeers;
+use super::shed_pods::ShedPods;
 use super::time_spans::{TimeQuestion, TimeRange, TimeSpans, run_of};
 use super::{RecordSource, SourceLine, StreamEnd, find_empty_journals, has_failure_journals};
 use crate::units::count;
@@ -45,6 +46,7 @@ pub(crate) struct SourceState {
     /// The losses that can concern the time range.
     pub(crate) lost: Loss,
     pub(crate) outages: Outages,
+    pub(crate) shed: ShedPods,
     pub(crate) invalid: u64,
     /// The number of lines in another version of the record format.
     pub(crate) other_version: u64,
@@ -76,7 +78,7 @@ impl SourceState {
         match &line.parsed {
             Ok(Line::Record(record)) => return self.add_record(record, range),
             Ok(Line::Lost(loss)) if loss.is_zero() => {}
-            Ok(Line::Lost(_)) => {
+            Ok(Line::Lost(_) | Line::Shed(_)) => {
                 if let Ok(NoticeOrigin { time, node }) = read_json(line.text.as_bytes()) {
                     self.spans.add_notice(&node, time);
                 }
@@ -136,6 +138,7 @@ impl SourceState {
                     records: if has_records && time >= since { *records } else { 0 },
                 };
             }
+            Ok(Line::Shed(notice)) => self.shed.add(notice, &line.text, TimeRange { since, until }),
             Err(InvalidLine::Version(_)) => self.other_version += 1,
             Err(InvalidLine::Json(_)) => self.invalid += 1,
         }

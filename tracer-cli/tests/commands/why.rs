@@ -8,6 +8,7 @@ mod lookups;
 mod outages;
 mod retries;
 mod scenarios;
+pub(crate) mod shed;
 mod states;
 mod subjects;
 

@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::Receiver;
 use tokio::sync::oneshot;
-use tracer_api::{JsonLine, Loss, Origin};
+use tracer_api::{JsonLine, Loss, Origin, Shedding};
 use tracer_engine::record::Record;
 use tracer_engine::socket::KernelEvent;
 use tracer_engine::{Engine, Input};
@@ -428,6 +428,12 @@ impl RecordSinks {
             Record::Flow(flow) => self.aggregate(|aggregator, emit| aggregator.take_flow(flow, emit)),
             Record::Connecting(flow) => self.aggregate(|aggregator, emit| aggregator.take_interim(flow, emit)),
             Record::Failure(failure) => self.aggregate(|aggregator, emit| aggregator.take_failure(failure, emit)),
+            Record::Shed(record) => {
+                let shed = Shedding::new(&record, epoch);
+                self.status.add_shedding(shed.clone());
+                self.inventory.lock().add_shedding(shed);
+                self.batch.push(OutputRecord::from_shed(record, self.status.origin(), epoch));
+            }
             // Only the metrics need these.
             Record::End(_) | Record::Drops(_) => {}
             Record::Facts(facts) => self.status.set_facts(&facts, epoch),

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use tracer_api::{
     EventCount, FactsStatus, Hook, IstioVersion, KubernetesEventCounts, MemoryUsage, Origin, PublicCode, RecordCounts,
-    Status, VERSION,
+    ShedTable, Shedding, Status, VERSION,
 };
 use tracer_engine::UnenforcedPolicies;
 use tracer_engine::record::FactsRecord;
@@ -68,6 +68,7 @@ struct StatusData {
     /// The number of dropped TCP segments for which the probes emitted no event, because the rate limit for such events
     /// was reached.
     limited_drops: u64,
+    shed: ShedTable,
     facts: BTreeMap<Kind, KnownFacts>,
     istio: BTreeSet<IstioVersion>,
     mesh: MeshStatus,
@@ -229,6 +230,10 @@ impl DaemonStatus {
         self.metrics.set_records_lost("otlp", self.export.as_deref().map_or(0, ExportCounts::lost));
     }
 
+    pub(super) fn add_shedding(&self, shed: Shedding) {
+        self.with_state(|state| state.shed.add(shed));
+    }
+
     pub(super) fn set_facts(&self, record: &FactsRecord, epoch: Epoch) {
         let FactsRecord { kind, objects, synced, unread, ref unread_first, at } = *record;
         // Only files have the names of Secrets. A row for them would suggest that the daemon reads Secrets.
@@ -358,6 +363,7 @@ impl DaemonStatus {
             untracked_sockets: untracked,
             late_events: late,
             limited_drop_events: limited_drops,
+            shed: self.with_state(|state| state.shed.pods().to_vec()),
             facts,
             facts_files: self.facts_files.get().cloned().unwrap_or_default(),
             istio: self.with_state(|state| state.istio.iter().cloned().collect()),

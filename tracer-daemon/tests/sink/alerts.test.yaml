@@ -10,6 +10,12 @@ tests:
     values: 0+60x30
   - series: 'meshtracer_flow_rejections_total{reporter="source",source_workload="web",source_workload_namespace="shop",destination_workload="db",destination_workload_namespace="data",reason="blackhole",cause="unknown-destination"}'
     values: 7x30
+  - series: 'meshtracer_shed_sockets_total{instance="n1",workload="web",workload_namespace="shop",kind="connect"}'
+    values: 0+60x30
+  - series: 'meshtracer_shed_failures_total{instance="n1",workload="web",workload_namespace="shop",kind="error-answer"}'
+    values: 0+60x30
+  - series: 'meshtracer_shed_failures_total{instance="n1",workload="es",workload_namespace="search",kind="error-answer"}'
+    values: 7x30
   # Scanners at a public gateway.
   - series: 'meshtracer_flow_rejections_total{reporter="destination",source_workload="unknown",source_workload_namespace="unknown",destination_workload="ingress",destination_workload_namespace="edge",reason="gateway-unknown-host",cause="host-not-served",traffic="app"}'
     values: 0+60x30
@@ -129,6 +135,22 @@ tests:
       exp_annotations:
         summary: "n1: connect"
         description: "A node loses kernel events, so some flows are missing or `undetermined`."
+        runbook: "docs/reasons.md#alerts"
+  - alertname: MeshTracerFailuresSampled
+    eval_time: 20m
+    exp_alerts:
+    - exp_labels: {severity: warning, workload: web, workload_namespace: shop}
+      exp_annotations:
+        summary: shop/web
+        description: "A workload has more failures than its budget, so the metrics of failures and rejections are too low for it (see `mesh-tracer why`)."
+        runbook: "docs/reasons.md#alerts"
+  - alertname: MeshTracerOverBudget
+    eval_time: 20m
+    exp_alerts:
+    - exp_labels: {severity: info, workload: web, workload_namespace: shop}
+      exp_annotations:
+        summary: shop/web
+        description: "A workload opens or accepts more connections than its budget, so the metrics of flows are too low for it."
         runbook: "docs/reasons.md#alerts"
   - alertname: MeshTracerFactsMissing
     eval_time: 20m

@@ -157,7 +157,7 @@ fn a_stuck_disk_loses_records_without_blocking_the_caller() {
             match lines.next() {
                 Some(Line::Record(_)) => records += 1,
                 Some(Line::Lost(loss)) => reported += loss.records,
-                None => unreachable!("the pipe stays open"),
+                other => unreachable!("the pipe stays open, and no pod sheds: {other:?}"),
             }
         }
         reported

@@ -11,7 +11,8 @@ use std::{env, fs};
 use tracer_daemon::sink::metrics::{
     self, DaemonMetrics, EventStage, Exposition, ExpositionFormat, FlowMetrics, MetricsOptions,
 };
-use tracer_engine::record::{DropsRecord, FlowEnd, FlowId, FlowOutcome, FlowRecord, Record};
+use tracer_engine::record::{DropsRecord, FlowEnd, FlowId, FlowOutcome, FlowRecord, Record, ShedRecord};
+use tracer_engine::socket::ShedCounts;
 use tracer_istio::mesh::facts::Kind;
 use tracer_istio::net::Ktime;
 use tracer_istio::verdict::{Cause, Class, Reason, Security};
@@ -29,6 +30,8 @@ meshtracer_drops_total counter reason F
 meshtracer_listen_overflows_total counter destination_workload destination_workload_namespace
 meshtracer_resets_total counter direction leg reason
 meshtracer_syn_retransmits_total counter F
+meshtracer_shed_sockets_total counter workload workload_namespace kind
+meshtracer_shed_failures_total counter workload workload_namespace kind
 meshtracer_events_total counter stage kind
 meshtracer_late_events_total counter
 meshtracer_limited_drop_events_total counter
@@ -84,6 +87,7 @@ pub(crate) fn filled() -> Arc<Exposition> {
     flow_metrics.record(&Record::Failure(Box::new(application_error(1))));
     flow_metrics.record(&Record::End(end(7)));
     flow_metrics.record(&Record::Drops(drops("TCP_LISTEN_OVERFLOW", "web", 3)));
+    flow_metrics.record(&shed("web", ShedCounts { connects: 9, error_answers: 2, ..ShedCounts::default() }));
     daemon_metrics.set_events("connect", EventStage::Emitted, 5);
     daemon_metrics.set_events("connect", EventStage::Lost, 1);
     daemon_metrics.set_probe("inet_sock_set_state", true, "everything");
@@ -103,6 +107,28 @@ pub(crate) fn filled() -> Arc<Exposition> {
     let shown = exposition.encode(ExpositionFormat::Classic).unwrap().matches("# TYPE meshtracer_").count();
     assert_eq!(shown, registered, "a family without a sample");
     exposition
+}
+
+fn shed(workload: &str, counts: ShedCounts) -> Record {
+    let (at, ip, owner) = (Ktime(0), [10, 244, 0, 5].into(), pod("shop", "noisy-0", workload));
+    Record::Shed(Box::new(ShedRecord { at, since: at, ip, owner, counts, hides_peers: false }))
+}
+
+#[test]
+fn keeps_the_sum_of_each_kind_that_was_shed_beyond_the_limit_of_series() {
+    let (mut flow_metrics, _, exposition) = register(100);
+    for number in 0..1000 {
+        let counts = ShedCounts { connects: 7, failed_connects: 2, ..ShedCounts::default() };
+        flow_metrics.record(&shed(&format!("job-{number}"), counts));
+    }
+    let text = exposition.encode(ExpositionFormat::Classic).unwrap();
+    let series = || text.lines().filter(|line| line.starts_with("meshtracer_shed_"));
+    let sum = |kind: &str| -> u64 {
+        let own = series().filter(|line| line.contains(&format!("kind=\"{kind}\"")));
+        own.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum()
+    };
+    assert_eq!((sum("connect"), sum("failed-connect"), sum("accept")), (7000, 2000, 0));
+    assert!(series().count() <= 100, "{text}");
 }
 
 fn drops(reason: &str, source: &str, count: u64) -> DropsRecord {

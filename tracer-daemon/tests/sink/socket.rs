@@ -91,6 +91,7 @@ fn status() -> Status {
         hooks: Vec::new(),
         events: Vec::new(),
         untracked_sockets: 0,
+        shed: Vec::new(),
         late_events: 0,
         limited_drop_events: 0,
         facts: Vec::new(),
@@ -115,6 +116,7 @@ async fn next(lines: &mut Lines<BufReader<UnixStream>>) -> Option<Result<u64, Lo
     Some(match tracer_api::read_line(&line).unwrap() {
         Line::Record(record) => Ok(record.id.rsplit('-').next().unwrap().parse().unwrap()),
         Line::Lost(loss) => Err(loss),
+        Line::Shed(notice) => Err(notice.lost),
     })
 }
 

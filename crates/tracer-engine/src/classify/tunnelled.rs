@@ -25,7 +25,7 @@ pub(super) fn find_end(
     by_server: bool,
 ) -> Option<TunnelledEnd> {
     let client = flow.root.client.as_ref()?;
-    if !flow.is_captured() || flow.events_lost > 0 || flow.is_adopted() {
+    if !flow.is_captured() || flow.events_lost > 0 || flow.may_lack_sockets() || flow.is_adopted() {
         return None;
     }
     let outcomes = || outcomes.iter().flat_map(|outcomes| outcomes.iter());
@@ -35,6 +35,7 @@ pub(super) fn find_end(
         tunnelled_endpoints(index, outcome, as_of).flat_map(move |endpoint| {
             let is_same_family = move |ip: &IpAddr| endpoint.is_none_or(|to| to.ip.is_ipv4() == ip.is_ipv4());
             let clients = clients.clone().into_iter().filter(is_same_family);
+            let endpoint = endpoint.filter(|to| !flow.may_lack_sockets_of(to.ip));
             clients.map(move |ip| flow.tunnels.end_since(ip, endpoint?, flow.root.started_at()))
         })
     });

@@ -110,7 +110,10 @@ fn add_unused_tunnel<'a>(flow: &FlowView<'a>, evidence: &mut EvidenceList<'a>) {
     let Some(server) = &flow.root.server else { return };
     evidence.extend([Evidence::ArrivedAt { ip: server.socket.local.ip, port: None }, Evidence::Hbone]);
     let answer = flow.root.first_from_server().map(|first| &first.payload);
-    if matches!(answer, Some(Payload::TlsAnswer { alert: false, .. })) && flow.events_lost == 0 {
+    if matches!(answer, Some(Payload::TlsAnswer { alert: false, .. }))
+        && flow.events_lost == 0
+        && !flow.may_lack_sockets()
+    {
         evidence.push(Evidence::Tunnelled(TunnelledEnd::NotForwarded));
     }
 }

@@ -8,6 +8,7 @@ use super::groups::Group;
 use super::sign::{Sighting, Sign, Unanswered, Vantage};
 use crate::classify::{find_assumption, traffic_between};
 use crate::evidence::describe_body;
+use crate::flow::FlowTable;
 use crate::flow::SocketRole;
 use crate::record::{
     EvidenceKind, EvidenceLine, Failure, FlowId, FlowOutcome, FlowRecord, LegKind, LegRecord, PodIdentity, Reporter,
@@ -25,10 +26,15 @@ use tracer_istio::walk::outcome::Component;
 
 /// Returns the record of a group. Health checks and the control plane get none, and neither do the failures on a local
 /// leg that the clients on this node have reported.
-pub(super) fn failure_record(case: &Case<'_>, group: &Group, finding: Finding) -> Option<FlowRecord> {
+pub(super) fn failure_record(
+    case: &Case<'_>,
+    flows: &FlowTable,
+    group: &Group,
+    finding: Finding,
+) -> Option<FlowRecord> {
     let (seen, index) = (case.seen, case.known.index);
     let (client, flow, count) = match seen.vantage {
-        Vantage::Local => unreported_share(case, &finding)?,
+        Vantage::Local => unreported_share(case, flows, &finding)?,
         Vantage::Source | Vantage::Destination => (seen.client, seen.flow, seen.count),
     };
     let client_owner = match seen.vantage {
@@ -102,8 +108,8 @@ pub(super) fn failure_record(case: &Case<'_>, group: &Group, finding: Finding) -
 
 /// Returns the client, the flow and the number of the failures on a local leg that no client on this node has seen. They
 /// belong to clients on other nodes, or a sidecar on this node has repeated the request. The client stays unknown if the
-/// pod has several.
-fn unreported_share(case: &Case<'_>, finding: &Finding) -> Option<(Endpoint, u64, u64)> {
+/// pod has several, or if the probes may have left out the true one.
+fn unreported_share(case: &Case<'_>, flows: &FlowTable, finding: &Finding) -> Option<(Endpoint, u64, u64)> {
     let (seen, known) = (case.seen, case.known);
     let all = known.clues.inbound_clients(seen.server.ip, seen.at.before(SLACK));
     let (near, remote): (Vec<&InboundClient>, Vec<_>) = all.partition(|client| client.is_on_this_node);
@@ -125,7 +131,9 @@ fn unreported_share(case: &Case<'_>, finding: &Finding) -> Option<(Endpoint, u64
         matches!(clue.kind, ClueKind::Failed { .. }) && (leads_here(clue.peer) || is_of_client(*pod))
     });
     let count = seen.count.saturating_sub(reported.map(|(_, clue)| clue.count).sum());
-    let (client, flow) = if clients.len() == 1 { (first.address, first.flow) } else { (seen.client, seen.flow) };
+    let mut pods = near.iter().map(|client| client.address.ip).chain([seen.server.ip]);
+    let is_only_client = clients.len() == 1 && !pods.any(|pod| flows.may_hide_connections_of(pod, seen.at));
+    let (client, flow) = if is_only_client { (first.address, first.flow) } else { (seen.client, seen.flow) };
     (count > 0 || seen.count == 0).then_some((client, flow, count))
 }
 

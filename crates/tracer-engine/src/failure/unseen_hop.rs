@@ -28,7 +28,7 @@ pub(super) fn rule_out_failed_connects(
     let is_open = verdict.class == Class::Rejected
         && verdict.candidates.iter().any(is_connect)
         && !verdict.candidates.iter().all(is_connect);
-    if !is_open || !flow.is_captured() || !flow.upstream.is_empty() || flow.events_lost > 0 {
+    if !is_open || !flow.is_captured() || !flow.upstream.is_empty() || flow.events_lost > 0 || flow.may_lack_sockets() {
         return;
     }
     let until = flow.root.closed_at().map_or(now, |closed| closed + SLACK);

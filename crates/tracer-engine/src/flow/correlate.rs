@@ -390,11 +390,14 @@ impl FlowTable {
         for leg in unexplained {
             self.mark_leg(leg, LegMark::Unexplained);
         }
+        // The probes may have left out the true parent.
+        let has_hidden_rival =
+            |parent| self.leg(parent).is_some_and(|leg| self.shed.has_shed_since(owner.netns, leg.started_at()));
         match found.legs[..] {
             // An accepted leg that is marked as ambiguous does not become the parent, even if it is the only candidate.
             // The mark means that the accepted leg may be the true parent of an earlier onward leg. In that case the
             // proxy has already forwarded the accepted leg, and the new leg `key` belongs to another flow.
-            [parent] if !found.is_doubtful => {
+            [parent] if !found.is_doubtful && !has_hidden_rival(parent) => {
                 if is_open {
                     self.stop_expecting(parent);
                 }

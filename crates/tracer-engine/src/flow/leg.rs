@@ -3,6 +3,7 @@
 
 use super::drops::ConnectionDrops;
 use super::role::{self, ProxyLookalike, SocketRole};
+use super::shed::ShedNamespaces;
 use super::tunnels::TunnelTable;
 use super::{FlowTable, MAX_WAIT_FOR_FACTS};
 use crate::socket::{Close, ConnectError, Handshake, Payload, Reset, Socket};
@@ -130,6 +131,7 @@ pub struct FlowView<'a> {
     pub is_unused_tunnel: bool,
     /// The tunnels into pods of this node, and what ztunnel did with the connections in them.
     pub tunnels: &'a TunnelTable,
+    pub(super) shed: &'a ShedNamespaces,
 }
 
 impl LegKey {
@@ -335,6 +337,7 @@ impl<'a> FlowView<'a> {
             is_from_tunnel: table.is_from_other_node(root),
             is_unused_tunnel: table.is_unused_tunnel(root),
             tunnels: &table.tunnels,
+            shed: &table.shed,
         };
         if !table.drops.is_empty() {
             view.dropped = view.legs().flat_map(|leg| table.drops.of_leg(leg).map(move |drops| (leg, drops))).collect();
@@ -392,7 +395,11 @@ impl<'a> FlowView<'a> {
     /// Returns whether everything that the proxies did for this flow was seen. Only then does the absence of something,
     /// such as an upstream leg, count as evidence.
     pub fn is_complete(&self) -> bool {
-        self.events_lost == 0 && !self.is_ambiguous() && !self.is_adopted() && !self.root.unexplained
+        self.events_lost == 0
+            && !self.is_ambiguous()
+            && !self.is_adopted()
+            && !self.root.unexplained
+            && !self.may_lack_sockets()
     }
 
     /// Returns whether a SYN of the flow is unanswered.

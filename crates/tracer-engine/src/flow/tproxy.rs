@@ -21,12 +21,14 @@ impl FlowTable {
         }
     }
 
-    /// Returns whether the application accepted this socket from its sidecar, whose connect is older than the probes.
+    /// Returns whether the application accepted this socket from its sidecar, whose connect is older than the probes or
+    /// was left out.
     /// The socket has the client's address, so it would look like a connection that bypassed the sidecar.
     pub(super) fn is_older_leg_behind_tproxy(&self, event: &SocketEvent, predictor: &mut impl RoutePredictor) -> bool {
         let is_older = match event.change {
             SocketChange::Accepted { handshake } => {
-                event.at < self.limits.proxies_known_from
+                (event.at < self.limits.proxies_known_from
+                    || self.shed.has_shed_since(event.socket.owner.netns, event.at))
                     && handshake.is_some_and(|handshake| self.half_legs.find_by_handshake(handshake).is_none())
             }
             _ => true,

@@ -241,7 +241,9 @@ impl Lab {
 
     /// Returns the records of a node that has all pods.
     pub(crate) fn records_of_all(&self) -> Vec<Record> {
-        run(&self.cluster, self.wire.events.clone())
+        let records = run(&self.cluster, self.wire.events.clone());
+        crate::shed::check_missing_sockets(self, &records);
+        records
     }
 }
 

@@ -25,6 +25,7 @@ mod new_pods;
 mod partial_view;
 mod properties;
 mod requests;
+mod shed;
 mod shifted_users;
 mod silence;
 mod translation;

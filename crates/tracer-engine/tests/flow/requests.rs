@@ -1,6 +1,7 @@
 //! Requests that fail after their connection has started. The tapes in `tracer-recording` have the cases that were
 //! recorded on a real Istio. These tests have the other views: one node alone, pods without a sidecar, and imitations.
 
+mod announced;
 mod changes;
 mod cut_answers;
 mod first;

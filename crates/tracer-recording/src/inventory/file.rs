@@ -83,7 +83,7 @@ impl InventoryLines {
         let mut locked = inventory.lock();
         locked.expire(now);
         let header = InventoryHeader::new(node, locked.since(), now, locked.evicted());
-        let header = InventoryHeader { blind: locked.is_blind, ..header };
+        let header = InventoryHeader { blind: locked.is_blind, shed: locked.shed.pods().to_vec(), ..header };
         let clients: Vec<Peer> = locked.clients.keys().cloned().collect();
         drop(locked);
         let (header, clients) = (Some(header), clients.into_iter());
@@ -174,7 +174,10 @@ impl InventoryReader {
             InventoryLine::Inventory(_) if self.header.is_some() => {
                 return Err("the inventory before it is incomplete".to_owned());
             }
-            InventoryLine::Inventory(header) => self.header = Some(header),
+            InventoryLine::Inventory(header) => {
+                to.shed.extend(header.shed.iter().cloned());
+                self.header = Some(header);
+            }
             InventoryLine::End(InventoryEnd { connections }) => self.has_end = connections == self.connections,
             InventoryLine::Client(client) => {
                 let ClientConnections { from, pod, connections } = *client;

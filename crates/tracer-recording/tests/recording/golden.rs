@@ -74,7 +74,7 @@ type LastRecords = BTreeMap<(SocketAddr, SocketAddr), Record>;
 fn last_records<'a>(lines: impl Iterator<Item = &'a str>) -> LastRecords {
     let records = lines.filter_map(|line| match tracer_api::read_line(line).expect("our own line") {
         Line::Record(record) => Some(*record),
-        Line::Lost(_) => None,
+        Line::Lost(_) | Line::Shed(_) => None,
     });
     let addresses = |record: &Record| {
         let Record { client, server, .. } = record;

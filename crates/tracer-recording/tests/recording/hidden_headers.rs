@@ -44,7 +44,7 @@ fn replay(tape: &str, hidden: &[(&str, &str)], is_declared: bool) -> Vec<Record>
     let records = Replay::new(&header, &mut tape).filter_map(|record| {
         match tracer_api::read_line(record.unwrap().line()).unwrap() {
             Line::Record(record) => Some(*record),
-            Line::Lost(_) => None,
+            Line::Lost(_) | Line::Shed(_) => None,
         }
     });
     records.collect()

@@ -13,4 +13,5 @@ mod joined;
 mod record;
 mod record_cache;
 mod sample;
+mod shed;
 mod tape;

@@ -142,6 +142,7 @@ fn parse_records(lines: &str) -> Vec<Record> {
         lines.lines().map(|line| tracer_api::read_line(line).unwrap_or_else(|garbage| panic!("{garbage}: {line}")));
     let records = lines.filter_map(|line| match line {
         Line::Record(record) => Some(*record),
+        Line::Shed(_) => None,
         Line::Lost(loss) => {
             assert!(loss.is_zero(), "{loss:?}");
             None

@@ -390,6 +390,7 @@ fn parse_journal(text: &str) -> Vec<Record> {
         Line::Record(record) => Some(*record),
         // A loss alone does not fail the test. The test fails only if a call's record is missing or has a wrong
         // verdict.
+        Line::Shed(notice) => panic!("no pod of a mesh is past its budget: {notice:?}"),
         Line::Lost(loss) => {
             println!("something was lost: {loss:?}");
             None
@@ -474,7 +475,7 @@ pub(crate) fn replay_inputs(header: &TapeHeader, inputs: Vec<TapeInput>) -> Vec<
         .map(|record| record.expect("no input is an error"))
         .filter_map(|record| match tracer_api::read_line(record.line()).expect("our own line") {
             Line::Record(record) => Some(*record),
-            Line::Lost(_) => None,
+            Line::Lost(_) | Line::Shed(_) => None,
         })
         .collect()
 }

@@ -12,7 +12,10 @@ use jiff::Timestamp;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::PathBuf;
-use tracer_api::{Backlog, Coverage, Gap, ImpactBasis, InventoryHeader, Line, Loss, ObserveRequest, Record, Request};
+use tracer_api::{
+    Backlog, Coverage, Gap, ImpactBasis, InventoryHeader, Line, Loss, ObserveRequest, Record, Request, ShedTable,
+    Shedding,
+};
 use tracer_engine::record::{Reporter, VerdictScope};
 use tracer_istio::gap::GapKind;
 use tracer_istio::impact::{DistinctConnection, Peer};
@@ -45,6 +48,8 @@ pub(super) struct SeenConnections {
     since: Option<Timestamp>,
     until: Option<Timestamp>,
     evicted: u64,
+    /// The workloads of which connections were only counted.
+    shed: ShedTable,
     /// Whether the daemon of a node was asked, and did not answer.
     lacks_nodes: bool,
     gaps: Vec<Gap>,
@@ -140,6 +145,7 @@ impl SeenConnections {
             since: None,
             until: None,
             evicted: 0,
+            shed: ShedTable::default(),
             lacks_nodes: false,
             gaps: Vec::new(),
             without_payload: 0,
@@ -163,6 +169,7 @@ impl SeenConnections {
                     .add_inventory(part, |own, reporter| copies.len() == 1 || known.insert((own.clone(), reporter)));
                 self.add_header(&InventoryHeader {
                     evicted: if position == 0 { header.evicted } else { 0 },
+                    shed: if position == 0 { header.shed.clone() } else { Vec::new() },
                     ..header.clone()
                 });
             }
@@ -215,6 +222,7 @@ impl SeenConnections {
                         lost.events += loss.events;
                         lost.records += loss.records;
                     }
+                    Ok(Line::Shed(notice)) => self.shed.add(notice.shed.without_pod()),
                     Err(_) => invalid += 1,
                 },
                 StreamItem::Status(_) | StreamItem::BacklogEnd => {}
@@ -250,6 +258,7 @@ impl SeenConnections {
             match item {
                 ReplayItem::Record(record) => {
                     self.add_time(record.time(), record.time());
+                    self.shed.extend(record.shedding().map(Shedding::without_pod));
                     if let Some(flow) = record.flow().filter(|flow| flow.scope != VerdictScope::Failure) {
                         self.inventory.add_flow(flow, record.time());
                         if record.count_repeats() > 0 {
@@ -288,7 +297,8 @@ impl SeenConnections {
         }
     }
 
-    fn add_header(&mut self, InventoryHeader { node, since, until, evicted, blind, .. }: &InventoryHeader) {
+    fn add_header(&mut self, InventoryHeader { node, since, until, evicted, blind, shed, .. }: &InventoryHeader) {
+        self.shed.extend(shed.iter().cloned());
         self.gaps.extend(blind.then(|| blind_gap(node)));
         self.nodes.insert(node.clone());
         self.spans.entry(node.clone()).or_default().push(TimeRange { since: *since, until: *until });
@@ -428,6 +438,14 @@ impl SeenConnections {
             coverage.add_note(GapKind::FirstBytes, format!("{} {text}", self.without_payload));
             coverage.extend(self.find_unused_calls(&bears));
         }
+        let is_concerned = |shed: &&Shedding| {
+            let server_namespace = shed.namespace.clone();
+            shed.lacks_name() || bears(&UnusableRecord { client: None, server_namespace, has_mutual_tls: false })
+        };
+        // A failure is no connection, so it does not matter here.
+        let shed = Shedding::find_gap(GapKind::OverBudget, self.shed.pods().iter().filter(is_concerned));
+        coverage
+            .extend(shed.map(|gap| gap.with_remedy("check the rare calls of these workloads with `impact --calls`")));
         if self.evicted > 0 {
             let says =
                 format!("{} connections are missing, because they were evicted from a full inventory", self.evicted);

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
-use tracer_api::{AllClear, Backlog, Code, Conclusion, Coverage, Gap, Line, ObserveRequest, Refusal};
+use tracer_api::{AllClear, Backlog, Code, Conclusion, Coverage, Gap, Line, ObserveRequest, Refusal, Shedding};
 use tracer_istio::gap::GapKind;
 use tracer_program::exit::CommandError;
 
@@ -65,6 +65,19 @@ struct PageConclusion {
     nodes: Vec<String>,
     /// The end of the time that the daemons or the tapes cover.
     until: Option<Timestamp>,
+    /// Present if pods were past their budget.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shed: Option<ShedConclusion>,
+}
+
+/// The pods that were past their budget, and the conclusion for a filter that names only other pods.
+#[derive(Clone, PartialEq, Debug, Serialize)]
+struct ShedConclusion {
+    pods: Vec<Shedding>,
+    /// The counts that may hide failures.
+    failing: Vec<Shedding>,
+    gaps: Vec<Gap>,
+    all_clear: Option<&'static str>,
 }
 
 /// Returns a body with the backlog and all new lines.
@@ -221,14 +234,18 @@ impl FlowFeed {
         coverage.extend(state.find_other_nodes(source, question.range));
         coverage.extend(self.unreadable.find_gap().into_iter().chain(self.gaps.find_gaps()));
         coverage.extend(self.unread_lookups.find_gaps(state, source, question.range));
+        let shed = (!state.shed.all().is_empty()).then(|| {
+            let mut others = coverage.clone();
+            others.extend(state.shed.find_gaps(|_| false));
+            let (pods, failing) = (state.shed.all().to_vec(), state.shed.failing().to_vec());
+            ShedConclusion { pods, failing, gaps: others.gaps(), all_clear: find_reassurance(&others) }
+        });
+        coverage.extend(state.shed.find_gaps(|_| true));
         let concluded = PageConclusion {
+            shed,
             gaps: coverage.gaps(),
             conclusion: coverage.conclude(self.has_problems || !self.open.is_empty()).code(),
-            all_clear: if let Conclusion::Clear(clear) = coverage.conclude(false) {
-                Some(reassure(clear))
-            } else {
-                None
-            },
+            all_clear: find_reassurance(&coverage),
             nodes: state.statuses.iter().map(|status| status.node.to_string()).collect(),
             until: state
                 .whole(source)
@@ -241,6 +258,10 @@ impl FlowFeed {
             self.sent = Some(concluded);
         }
     }
+}
+
+fn find_reassurance(coverage: &Coverage) -> Option<&'static str> {
+    if let Conclusion::Clear(clear) = coverage.conclude(false) { Some(reassure(clear)) } else { None }
 }
 
 fn reassure(_: AllClear) -> &'static str {

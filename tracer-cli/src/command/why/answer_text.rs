@@ -185,6 +185,7 @@ impl<'w> AnswerWriter<'w> {
             tries if problem.is_hidden_by_retries() => format!("{tries} tries"),
             amount => count(amount, if problem.counts_requests() { "request" } else { "flow" }),
         };
+        let amount = if problem.sampled { format!("at least {amount}") } else { amount };
         let traffic = if traffic == "app" { String::new() } else { format!(", {traffic} traffic") };
         let [first, last] = [first, last].map(|time| self.format_time(*time));
         let time = if first == last { first } else { format!("{first} to {last}") };
@@ -459,6 +460,7 @@ mod tests {
             idle: true,
             only_open_connections: false,
             only_connections_checked: false,
+            sampled: false,
             hidden_by_retries: None,
             retried: 0,
         };

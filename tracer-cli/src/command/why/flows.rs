@@ -416,6 +416,6 @@ impl SubjectFlows {
         let folded = self.folds.find_successes(&routes).filter(|flow| !self.flows_with_failures.contains(&flow.id));
         let others = folded.map(|flow| flow.success).chain(self.other_successes.iter().copied());
         let successes = Successes::new(&reports, healthy.filter_map(|(_, flow)| flow.success).chain(others));
-        group_problems(&self.table.series, &self.routes, &reports, &successes, watch.now, is_in_series)
+        group_problems(&self.table.series, &self.routes, &reports, &successes, watch, is_in_series)
     }
 }

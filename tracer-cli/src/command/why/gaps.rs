@@ -55,7 +55,7 @@ pub(super) fn find_coverage(
 
 /// Returns how far the silence of a client's node shows that no request failed there.
 pub(super) fn watch_clients<'s>(
-    result: &SearchResult,
+    result: &'s SearchResult,
     subject: &'s Subject,
     source: &RecordSource,
     question: TimeQuestion,
@@ -85,7 +85,13 @@ pub(super) fn watch_clients<'s>(
     let covered = result.state.covered(source, question.range).filter(|_| !may_hide && result.flow_losses == 0);
     let read = result.state.nodes().len() as u64;
     let has_all_nodes = result.count_cluster_nodes().is_some_and(|nodes| (1..=read).contains(&nodes));
-    ClientWatch { subject, complete_since: covered.map(|covered| covered.since), has_all_nodes, now }
+    ClientWatch {
+        subject,
+        sampled: result.state.shed.failing(),
+        complete_since: covered.map(|covered| covered.since),
+        has_all_nodes,
+        now,
+    }
 }
 
 /// Returns a gap if the guard would pass undetermined flows that may have a class for which it fails.

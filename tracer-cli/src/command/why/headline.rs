@@ -24,6 +24,8 @@ pub(super) fn summarize(answer: &WhyAnswer, conclusion: Conclusion, format: &dyn
         hidden if hidden == troubles.len() => format!("retries hid {errors} from the clients"),
         _ => format!("{summary}; retries hid {errors}"),
     };
+    let is_sampled = troubles.iter().any(|problem| problem.sampled);
+    let summary = if is_sampled { format!("{summary}, and more failures were only counted") } else { summary };
     let last = troubles.iter().map(|problem| problem.last).max().filter(|_| troubles.iter().all(Problem::is_over));
     match last {
         _ if !earlier.is_empty() => {
@@ -83,6 +85,9 @@ fn summarize_absence(answer: &WhyAnswer, flows: &str) -> String {
     let is_of_later_requests =
         |code: &str| [GapKind::LaterRequests, GapKind::FirstBytes].map(GapKind::code).contains(&code);
     match (answer.flows, answer.application_flows) {
+        _ if answer.gaps.iter().any(|gap| gap.code == GapKind::FailuresSampled.code()) => {
+            format!("possible failures were only counted; none has a record among {flows}")
+        }
         (_, 0) if answer.more_flows => "no failures were seen; healthy flows may wait in folds".to_owned(),
         (0, _) if answer.hidden_requests == 0 => "no flows were seen".to_owned(),
         (_, 0) => "no application flows were seen".to_owned(),

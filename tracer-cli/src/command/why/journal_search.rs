@@ -63,6 +63,14 @@ pub(super) fn search_journals(
         }
         ControlFlow::Continue(())
     });
+    // So can a later notice count connections of the range.
+    let notice = Finder::new(r#","shed":{"#);
+    journals.search(later, |bytes| {
+        if notice.find(bytes).is_some() {
+            result.state.count_missing(&SourceLine::new(String::from_utf8_lossy(bytes).into_owned()), range);
+        }
+        ControlFlow::Continue(())
+    })?;
     Ok(result)
 }
 

@@ -2,8 +2,10 @@
 //! failed in the same way (`ProblemKey`).
 
 use super::routes::ClientRoutes;
+use super::samples::find_last_counted;
 use super::series::{ProblemKey, RecordTexts, Report, ReportKind, Series, SeriesKey};
 use super::state::{Successes, judge_by_records, sort_problems};
+use super::tries::ClientWatch;
 use jiff::Timestamp;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -38,13 +40,13 @@ impl FlowCount {
 }
 
 /// Returns the problems, the most important first. `is_in_series` returns whether the flow with an id still has the
-/// verdict of the series with an index. `now` is the end of the time that the records cover.
+/// verdict of the series with an index.
 pub(super) fn group_problems(
     series: &[Series],
     routes: &ClientRoutes,
     reports: &[Report],
     successes: &Successes,
-    now: Timestamp,
+    watch: &ClientWatch<'_>,
     is_in_series: impl Fn(&str, usize) -> bool,
 ) -> Vec<Problem> {
     let mut parts: BTreeMap<_, Vec<&Report>> = BTreeMap::new();
@@ -75,7 +77,9 @@ pub(super) fn group_problems(
         let hidden_by_retries = (seen.is_empty() || !seen.iter().all(may_be_hidden)).then_some(seen.is_empty());
         let problem = to_problem(key, series, counted, &is_in_series)?;
         let mut problem = Problem { hidden_by_retries, retried: count(series, &retried), ..problem };
-        judge_by_records(&mut problem, counted, successes, now);
+        let last_counted = find_last_counted(watch.sampled, series, counted);
+        problem.sampled = last_counted.is_some();
+        judge_by_records(&mut problem, counted, successes, last_counted, watch.now);
         problem.only_connections_checked = problem.is_over()
             && !counted.iter().any(|report| {
                 report.call.is_lookup
@@ -144,6 +148,7 @@ fn to_problem(
         hosts: hosts.into_iter().take(MAX_EXAMPLES).cloned().collect(),
         gateway: gateway.clone(),
         count: count(series, reports),
+        sampled: false,
         first: reports.iter().map(|report| report.since).min()?,
         last: reports.iter().map(|report| report.time).max()?,
         examples: find_examples(series, reports, is_in_series),

@@ -102,8 +102,15 @@ fn first_after(times: &[Timestamp], time: Timestamp) -> Option<Timestamp> {
     times.get(times.partition_point(|other| *other <= time)).copied()
 }
 
-/// Sets the state of a problem from its reports. `now` is the end of the time that the records cover.
-pub(super) fn judge_by_records(problem: &mut Problem, reports: &[&Report], successes: &Successes, now: Timestamp) {
+/// Sets the state of a problem from its reports. `now` is the end of the time that the records cover. Until
+/// `last_counted`, the problem may have failed without a record, so only a later silence or success counts.
+pub(super) fn judge_by_records(
+    problem: &mut Problem,
+    reports: &[&Report],
+    successes: &Successes,
+    last_counted: Option<Timestamp>,
+    now: Timestamp,
+) {
     let origin = origin_of(problem);
     // The pod's own state is the reason in most other cases, so a call to another pod proves nothing there.
     let any_server = origin != Origin::Runtime || has_trait(problem, ReasonTrait::DepartedPod);
@@ -118,7 +125,14 @@ pub(super) fn judge_by_records(problem: &mut Problem, reports: &[&Report], succe
         .is_some_and(|gateway| gateway.depends_on_request || gateway.unreadable && !is_before_request);
     let mut other_recoveries = Vec::new();
     for failed in group_by_call(reports, origin) {
-        let recovery = failed.find_recovery(successes, any_server, now);
+        let recovery = failed.find_recovery(successes, any_server, now).and_then(|recovery| match last_counted {
+            Some(last) if last >= recovery.since => {
+                let since =
+                    successes.find_after(failed.call, last).filter(|_| now.duration_since(last) > REPORT_DELAY)?;
+                Some(Recovery { since, ..recovery })
+            }
+            _ => Some(recovery),
+        });
         if depends_on_request {
             other_recoveries.push(recovery.map(|recovery| recovery.since));
         } else if let Some(recovery) = recovery {
@@ -143,6 +157,7 @@ pub(super) fn judge_by_records(problem: &mut Problem, reports: &[&Report], succe
     // Each pod of a CronJob fails only once, so the interval may show only in the reports of all clients.
     open.sort_by_key(|report| report.time);
     is_failing |= !is_overdue(&open, MIN_SILENCE, now);
+    is_failing |= last_counted.is_some_and(|last| now.duration_since(last) <= MIN_SILENCE);
     problem.only_open_connections = only_open_connections && is_failing;
     problem.state = match is_failing {
         true if is_uncertain(problem) => ProblemState::Ongoing,

@@ -86,7 +86,8 @@ fn to_cells(number: usize, problem: &Problem, format: &dyn Fn(Timestamp) -> Stri
         None if problem.class == "undetermined" => format!("undetermined: {}", describe_verdict(problem)),
         None => describe_verdict(problem),
     };
-    [number.to_string(), state, format(problem.last), problem.count.to_string(), from, problem.to.clone(), verdict]
+    let count = format!("{}{}", problem.count, if problem.sampled { "+" } else { "" });
+    [number.to_string(), state, format(problem.last), count, from, problem.to.clone(), verdict]
 }
 
 fn fit_widths(rows: &[[String; 7]], columns: usize) -> [usize; 7] {

@@ -5,16 +5,20 @@
 
 use super::reconcile::{MAX_DISTANCE, is_same_call};
 use super::routes::ClientRoutes;
+use super::samples::is_client_of;
 use super::series::{Report, Series};
 use super::state::REPORT_DELAY;
 use super::subject::Subject;
 use jiff::Timestamp;
 use std::collections::HashMap;
+use tracer_api::Shedding;
 
 /// What the source shows of the clients' nodes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClientWatch<'s> {
     pub(super) subject: &'s Subject,
+    /// The pods of which some failures were only counted.
+    pub(super) sampled: &'s [Shedding],
     /// The time from which the nodes that were read have reported every failed request. `None` if some may be missing.
     pub(super) complete_since: Option<Timestamp>,
     /// Whether every node of the cluster was read.
@@ -58,7 +62,8 @@ pub(super) fn judge_tries(
     for report in reports.iter_mut().filter(|report| !series[report.series].key.by_source) {
         let own = &series[report.series];
         report.route = report.route.or_else(|| routes.find(own));
-        let is_complete = watch.complete_since.is_some_and(|since| since <= report.since);
+        let is_complete = watch.complete_since.is_some_and(|since| since <= report.since)
+            && !watch.sampled.iter().any(|shed| report.since <= shed.until && is_client_of(shed, own));
         if report.is_confirmed || !(is_complete && own.has_sidecar_client && own.can_be_retried) {
             continue;
         }

@@ -5,6 +5,8 @@ use crate::impact::shop::{Printed, authorization, mtls, namespace, object, run_c
 use serde_json::Value;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use tracer_recording::inventory::file::{InventoryLines, read_file, write_file};
+use tracer_recording::inventory::{Inventory, SharedInventory};
 
 const TUNNEL: &str = "{host: web, trafficPolicy: {proxyProtocol: {}}}";
 
@@ -51,6 +53,35 @@ fn each_mode_reassures_only_without_a_gap() {
     }
     on_demo(&field, "--network-policies data").assert(1, &["gap (unknown-field)", "may break some"]);
     on_demo(&(field + &permissive), "--strict").assert(1, &["gap (unknown-field)"]);
+}
+
+#[test]
+fn a_workload_past_its_budget_is_a_gap_for_its_namespace_and_survives_a_restart() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/data/released/7e8ff8f2");
+    let facts = ["../cluster.yaml", "additions.yaml"]
+        .map(|name| std::fs::read(folder.join(name)).unwrap())
+        .join(&b"\n---\n"[..]);
+    for (namespace, status) in [("data", 1), ("monitoring", 0)] {
+        let saved = tempfile::tempdir().unwrap();
+        let (mut from, to) = (folder.join("inventory"), saved.path().join("inventory"));
+        // Each of two daemons reads the file, and adds counts.
+        for _ in 0..2 {
+            let mut inventory = Inventory::new(1000, jiff::Timestamp::MAX);
+            let header = read_file(&from, &mut inventory).unwrap();
+            inventory.resume(header.since, 0, header.until);
+            let shed = serde_json::json!({"ip": "10.244.1.9", "namespace": namespace, "pod": "job-0", "workload": "job", "since": header.until,
+                "until": header.until, "connects": 70, "accepts": 0, "failed_connects": 5, "error_answers": 0, "other_failures": 0, "unread": 0});
+            inventory.add_shedding(serde_json::from_value(shed).unwrap());
+            write_file(&to, InventoryLines::new(&SharedInventory::new(inventory), header.node, header.until)).unwrap();
+            from.clone_from(&to);
+        }
+        let inventory = std::fs::read(&to).unwrap();
+        let files = [("facts", &facts[..]), ("inventory", &inventory[..])];
+        let printed = run_command(&files, "impact --facts facts --inventory inventory --network-policies data -o json");
+        printed
+            .assert(status, if status == 1 { &["over-budget", "data/job", "140 connects"] } else { &[r#""gaps":[]"#] });
+        assert!(!printed.out.contains("failures-sampled"), "{}", printed.out);
+    }
 }
 
 #[test]

@@ -154,6 +154,27 @@ fn lists_what_still_fails_first_and_shows_whole_ports() {
 
 #[test]
 #[ignore = "full: 5 s, in a real Chromium"]
+fn shows_the_counts_of_a_pod_only_in_its_views_and_keeps_its_problem_failing() {
+    use crate::why::flow_records::{Flow, REJECTED, ROUTED, journal, record};
+    let _lock = lock();
+    let calm = Flow { client: "data/calm-0", server: "data/db-0", id: 3, second: 310, ..ROUTED };
+    let notice = crate::why::shed::notice(300, &json!({"other_failures": 50}));
+    let file = journal(&[record(&REJECTED), record(&Flow { id: 2, second: 20, ..ROUTED }), notice, record(&calm)]);
+    let page = PageProcess::spawn(
+        Command::new(env!("CARGO_BIN_EXE_mesh-tracer")).args(["page", "--journal"]).arg(file.path()),
+    );
+    let mut tab = open_tab(&page, "#view=why&q=cart");
+    tab.until("document.querySelector('#view-why').textContent.includes('gap (failures-sampled)')");
+    let cells =
+        tab.eval("[1, 3].map((column) => document.querySelector('.problems tbody tr').cells[column].textContent)");
+    assert_eq!(cells, json!(["failing", "1+"]));
+    let mut tab = open_tab(&page, "#view=why&q=calm");
+    tab.until("document.querySelector('#view-why').textContent.includes('No problems in 1 flow')");
+    assert_eq!(tab.errors(), [""; 0]);
+}
+
+#[test]
+#[ignore = "full: 5 s, in a real Chromium"]
 fn opens_on_the_problems_and_counts_them_alike_in_all_views() {
     let _lock = lock();
     let open = |scenario: &str| {

@@ -8,7 +8,7 @@
 
 use super::labels::{
     self, AttributionLabels, ByteLabels, DropLabels, FailureLabels, FlowLabels, LabelValue, MetricLabels,
-    OverflowLabels, PeerLabels, ReasonLabels, RejectionLabels, ResetLabels, RevisionLabels, RouteLabels,
+    OverflowLabels, PeerLabels, ReasonLabels, RejectionLabels, ResetLabels, RevisionLabels, RouteLabels, ShedLabels,
 };
 use super::shortcuts::{RecentSeries, SeriesList};
 use prometheus_client::encoding::{EncodeLabelSet, EncodeMetric};
@@ -27,7 +27,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tracer_api::PublicCode;
-use tracer_engine::record::{Attribution, DropsRecord, FlowEnd, FlowId, FlowOutcome, FlowRecord, Record, Reporter};
+use tracer_engine::record::{
+    Attribution, DropsRecord, FlowEnd, FlowId, FlowOutcome, FlowRecord, Record, Reporter, ShedRecord,
+};
+use tracer_engine::socket::ShedCounts;
 use tracer_istio::net::{Ktime, Name};
 use tracer_istio::verdict::{self, Class};
 use tracer_recording::fair::{FairStore, RecordOwner, Ticket};
@@ -45,6 +48,20 @@ const CONNECT_SECONDS: [f64; 12] =
 /// often, so most flows only have to increment the counter of their series.
 const USED_PRECISION: Duration = Duration::from_secs(10);
 
+/// The name, the full name and the help text of the families for pods that are past their budget.
+const SHED_FAMILIES: [(&str, &str, &str); 2] = [
+    (
+        "shed_sockets",
+        "meshtracer_shed_sockets_total",
+        "Sockets that were only counted, because their pod was past its budget or the daemon short of memory. The metrics of flows lack at most this many flows",
+    ),
+    (
+        "shed_failures",
+        "meshtracer_shed_failures_total",
+        "Possible failures that were only counted, because their pod was past its budget. The metrics of failures and rejections lack them",
+    ),
+];
+
 #[derive(Debug)]
 pub struct FlowMetrics {
     node: Name,
@@ -55,6 +72,8 @@ pub struct FlowMetrics {
     drops: BoundedFamily<DropLabels>,
     overflows: BoundedFamily<OverflowLabels>,
     syn_retransmits: BoundedFamily<PeerLabels>,
+    shed_sockets: BoundedFamily<ShedLabels>,
+    shed_failures: BoundedFamily<ShedLabels>,
     connect: Family<RouteLabels, Histogram, fn() -> Histogram>,
     bytes: Family<ByteLabels, Counter>,
     open: Family<RouteLabels, Gauge>,
@@ -114,6 +133,8 @@ impl FlowMetrics {
             "Repeated SYNs",
             limit("meshtracer_syn_retransmits_total"),
         );
+        let [shed_sockets, shed_failures] = SHED_FAMILIES
+            .map(|(name, full_name, help)| BoundedFamily::register(registry, name, help, limit(full_name)));
         let histogram: fn() -> Histogram = || Histogram::new(CONNECT_SECONDS);
         let connect = Family::new_with_constructor(histogram);
         registry.register_with_unit(
@@ -151,6 +172,8 @@ impl FlowMetrics {
             drops,
             overflows,
             syn_retransmits,
+            shed_sockets,
+            shed_failures,
             connect,
             bytes,
             open,
@@ -172,6 +195,7 @@ impl FlowMetrics {
         match record {
             Record::Flow(flow) => self.count_flow(flow),
             Record::Failure(failure) => self.count_failure(failure),
+            Record::Shed(shed) => self.count_shedding(shed),
             Record::End(end) => self.count_end(end),
             Record::Drops(drops) => self.count_drops(drops),
             // A connection attempt is counted when it ends. The metrics of facts are in `DaemonMetrics`.
@@ -185,7 +209,18 @@ impl FlowMetrics {
             return;
         }
         self.recent.clear();
-        let Self { budget, flows, rejections, failures, drops, overflows, syn_retransmits, .. } = self;
+        let Self {
+            budget,
+            flows,
+            rejections,
+            failures,
+            drops,
+            overflows,
+            syn_retransmits,
+            shed_sockets,
+            shed_failures,
+            ..
+        } = self;
         for labels in budget.take_evicted() {
             flows.evict(&labels, at, budget);
             rejections.evict(&labels, at, budget);
@@ -193,6 +228,8 @@ impl FlowMetrics {
             drops.evict(&labels, at, budget);
             overflows.evict(&labels, at, budget);
             syn_retransmits.evict(&labels, at, budget);
+            shed_sockets.evict(&labels, at, budget);
+            shed_failures.evict(&labels, at, budget);
         }
     }
 
@@ -215,6 +252,8 @@ impl FlowMetrics {
         self.drops.expire(before, &mut self.budget);
         self.overflows.expire(before, &mut self.budget);
         self.syn_retransmits.expire(before, &mut self.budget);
+        self.shed_sockets.expire(before, &mut self.budget);
+        self.shed_failures.expire(before, &mut self.budget);
     }
 
     fn count_flow(&mut self, record: &FlowRecord) {
@@ -304,6 +343,24 @@ impl FlowMetrics {
             self.overflows.add(OverflowLabels::of(&peers), *count, *at, owner, &mut self.budget);
         }
         self.drops.add(DropLabels { reason: LabelValue(reason.clone()), peers }, *count, *at, owner, &mut self.budget);
+        self.evict(*at);
+    }
+
+    fn count_shedding(&mut self, ShedRecord { at, owner: pod, counts, .. }: &ShedRecord) {
+        let ShedCounts { connects, accepts, failed_connects, error_answers, other_failures, unread } = *counts;
+        let sockets = [("connect", connects), ("accept", accepts)];
+        let failures = [
+            ("failed-connect", failed_connects),
+            ("error-answer", error_answers),
+            ("other-failure", other_failures),
+            ("unread", unread),
+        ];
+        let owner = &RecordOwner::from_identity(pod).unwrap_or(RecordOwner::Unknown);
+        for (family, counts) in [(&mut self.shed_sockets, &sockets[..]), (&mut self.shed_failures, &failures[..])] {
+            for (kind, count) in counts.iter().filter(|(_, count)| *count > 0) {
+                family.add(ShedLabels::of(pod, kind), *count, *at, owner, &mut self.budget);
+            }
+        }
         self.evict(*at);
     }
 

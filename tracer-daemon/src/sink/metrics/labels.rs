@@ -71,6 +71,14 @@ pub(super) struct OverflowLabels {
     pub(super) destination_workload_namespace: LabelValue,
 }
 
+/// The labels of what was only counted of a pod that is past its budget.
+#[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
+pub(super) struct ShedLabels {
+    pub(super) workload: LabelValue,
+    pub(super) workload_namespace: LabelValue,
+    pub(super) kind: &'static str,
+}
+
 #[derive(Clone, PartialEq, Eq, Hash, Debug, EncodeLabelSet)]
 pub(super) struct DropLabels {
     /// The kernel's name of the drop reason.
@@ -307,6 +315,23 @@ impl BoundedLabels for OverflowLabels {
     fn all_other() -> Self {
         let other = || OTHER_NAME.clone();
         Self { destination_workload: other(), destination_workload_namespace: other() }
+    }
+}
+
+impl ShedLabels {
+    pub(super) fn of(owner: &Attribution, kind: &'static str) -> Self {
+        let (workload, workload_namespace) = workload_names(owner);
+        Self { workload, workload_namespace, kind }
+    }
+}
+
+impl BoundedLabels for ShedLabels {
+    fn without_names(&self) -> Self {
+        Self { kind: self.kind, ..Self::all_other() }
+    }
+
+    fn all_other() -> Self {
+        Self { workload: OTHER_NAME.clone(), workload_namespace: OTHER_NAME.clone(), kind: OTHER }
     }
 }
 

@@ -14,7 +14,7 @@ use opentelemetry_proto::tonic::logs::v1::{LogRecord, ResourceLogs, ScopeLogs, S
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use prost::Message;
 use std::io::Write;
-use tracer_api::{Client, Loss, Origin, Record, Server};
+use tracer_api::{Client, Loss, Origin, Record, Server, Shedding};
 use tracer_recording::output::OutputRecord;
 
 const SCOPE: &str = "mesh-tracer";
@@ -78,7 +78,10 @@ pub(super) fn to_log_record(record: &OutputRecord) -> LogRecord {
             let severity = if is_rejected { SeverityNumber::Warn } else { SeverityNumber::Info };
             log_record(time, severity, "mesh_tracer.flow", record.line(), flow_attributes(&public))
         }
-        None => log_record(time, SeverityNumber::Warn, LOSS, record.line(), Vec::new()),
+        None => {
+            let attributes = record.shedding().as_ref().map(shed_attributes).unwrap_or_default();
+            log_record(time, SeverityNumber::Warn, LOSS, record.line(), attributes)
+        }
     }
 }
 
@@ -100,6 +103,18 @@ fn log_record(time: u64, severity: SeverityNumber, event: &str, line: &str, attr
         event_name: event.to_owned(),
         ..LogRecord::default()
     }
+}
+
+/// Returns the attributes of a loss that belongs to one pod.
+fn shed_attributes(shed: &Shedding) -> Vec<KeyValue> {
+    let number = |value: u64| Some(Value::IntValue(i64::try_from(value).unwrap_or(i64::MAX)));
+    let attributes = [
+        ("k8s.namespace.name", shed.namespace.as_deref().map(text)),
+        ("k8s.pod.name", shed.pod.as_deref().map(text)),
+        ("mesh_tracer.shed.sockets", number(shed.connects.saturating_add(shed.accepts))),
+        ("mesh_tracer.shed.failures", number(shed.counts().failures())),
+    ];
+    attributes.into_iter().filter_map(|(key, value)| Some(attribute(key, value?))).collect()
 }
 
 /// Returns the attributes that have a value.

@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use tracer_engine::socket::{
     Answer, AnswerError, ClientHello, Close, ConnectError, ConntrackFull, Crossing, Dialogue, Direction, DropCount,
     DroppedSegment, FinSender, Handshake, HttpResponse, KernelEvent, Lookup, LookupEvent, LookupResult, MAX_PROTOCOLS,
-    Millis, Payload, Protocol, Reset, ResponseBody, Segment, Socket, SocketChange, SocketEvent, SocketOwner, Stall,
-    Transparency, Unfinished, Unreachable, Wait, WaitStage,
+    Millis, Payload, Protocol, Reset, ResponseBody, Segment, ShedCounts, ShedEvent, Socket, SocketChange, SocketEvent,
+    SocketOwner, Stall, Transparency, Unfinished, Unreachable, Wait, WaitStage,
 };
 use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, Name, NetNs};
 
@@ -37,7 +37,28 @@ pub(crate) fn drops() -> impl Iterator<Item = KernelEvent> {
         let lookup = Lookup { name: "sevrer".into(), result, other_names: flag, is_tcp: !flag };
         KernelEvent::Lookup(LookupEvent { at: Ktime(9), since: Ktime(8), socket, lookup, count: 2, has_denial: flag })
     });
+    let shed = [0, 1].map(|n| {
+        let counts = ShedCounts {
+            connects: n,
+            accepts: 2 * n,
+            failed_connects: 3 * n,
+            error_answers: 4 * n,
+            other_failures: 5 * n,
+            unread: 6 * n,
+        };
+        let (netns, cgroup, ip) = (NetNs(3), CgroupId(4), [127, 0, 0, 6].into());
+        KernelEvent::Shed(ShedEvent {
+            at: Ktime(9),
+            netns,
+            cgroup,
+            ip,
+            counts,
+            casts_doubt: n == 0,
+            hides_peers: n == 1,
+        })
+    });
     dropped
+        .chain(shed)
         .chain(counts)
         .chain(lookups)
         .chain([KernelEvent::ConntrackFull(ConntrackFull { at: Ktime(9), size: 262_144 })])

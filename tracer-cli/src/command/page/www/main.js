@@ -3,7 +3,7 @@
 
 import { CLASSES, html, mark } from "./classes.js";
 import { describeGap, showDetail } from "./detail.js";
-import { compileFilter, toggleTerm, withTrafficTerms } from "./filter.js";
+import { compileFilter, isAboutPods, toggleTerm, withTrafficTerms } from "./filter.js";
 import { FlowStore, countFlows, countOf, formatNumber, fullRecord } from "./flows.js";
 import { showGraph } from "./graph.js";
 import { showImpact } from "./impact.js";
@@ -105,7 +105,7 @@ function findCoverage() {
   const limitations = findLimitations();
   const now = store.flows.reduce((time, flow) => Math.max(time, flow.at), Date.parse(store.concluded?.until) || 0);
   const first = store.flows.reduce((time, flow) => time === "" || flow.time < time ? flow.time : time, "");
-  return { limitations, now, since: store.removedUntil || first, allClear: limitations.length === 0 ? store.concluded.all_clear : null };
+  return { limitations, now, since: store.removedUntil || first, allClear: limitations.length === 0 ? chooseConclusion().all_clear : null, sampled: store.concluded?.shed?.failing ?? [] };
 }
 
 store.addListener((added, hasOtherChanges) => {
@@ -159,10 +159,16 @@ function describeConnection() {
   return nodes.length === 0 ? "connected" : ["live", ...nodes].join(", ");
 }
 
+/** Returns the server's conclusion for the filter. A pod that was past its budget is no gap in a view of other pods. */
+function chooseConclusion() {
+  const shed = store.concluded?.shed;
+  return shed && !isAboutPods(selection.q, shed.pods, acceptedFlows[0]) ? shed : store.concluded;
+}
+
 /** Returns the reasons why flows may be missing: the state of the connection, and the gaps that the server has found. */
 function findLimitations() {
   const connection = !store.isConnected || store.refusal ? [store.state] : store.concluded === null ? ["reading the records"] : [];
-  return [...connection, ...store.concluded?.gaps.map(describeGap) ?? [], ...store.omissions];
+  return [...connection, ...chooseConclusion()?.gaps.map(describeGap) ?? [], ...store.omissions];
 }
 
 /** Selects another row of the list. `rows` is the distance: 1 is one row down, and -1 is one row up. */

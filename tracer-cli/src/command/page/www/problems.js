@@ -10,11 +10,9 @@ import { MAX_DISTANCE, hasProblem } from "./state.js";
  * @property {string} why
  * @property {string} response
  * @property {string} destination
- * @property {string} caller
  * @property {string} pair
  * @property {?string} handshake
  * @property {?string[]} folded
- * @property {string[]} servers
  * @property {boolean} isHttp
  * @property {boolean} isFromSidecar
  * @property {boolean} canBeRetried

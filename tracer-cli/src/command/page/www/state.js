@@ -23,6 +23,8 @@ import { BY_CONFIGURATION, BY_REQUEST, OF_DEPARTED_POD } from "./reasons.js";
  * @property {boolean} isOnlyRouteOpen
  * @property {boolean} hasWorked
  * @property {boolean} dependsOnRequest
+ * @property {string} caller
+ * @property {string[]} servers
  */
 /** @typedef {Map<string, Map<string, number[]>>} Successes */
 
@@ -75,10 +77,22 @@ function append(map, key, value) {
   else values.push(value);
 }
 
+/** Returns the last time at which failures of the pods that report `failed` were only counted, or 0, as `why/samples.rs` does.
+    @param {Flow[]} failed @param {{ ip: string, namespace: ?string, workload: ?string, until: string }[]} sampled */
+export function findLastCounted(failed, sampled) {
+  return sampled.reduce((last, { ip, namespace, workload, until }) => {
+    const [time, names] = [Date.parse(until), [ip, `${namespace}/${workload}`]];
+    /** @param {Flow} flow */
+    const isOfPod = (flow) => (flow.reporter === "source" ? [flow.caller] : flow.servers).some((name) => names.includes(name));
+    return failed.some((flow) => flow.since <= time && isOfPod(flow)) ? Math.max(last, time) : last;
+  }, 0);
+}
+
 /** Returns `{ name, rank, worksSince }` for the `failed` flows of one problem, whose verdict is that of `verdict`. A
     problem with a lower `rank` comes first. `worksSince` is null unless all calls were seen to work again.
+    Until `lastCounted`, the problem may have failed without a record.
     @param {Flow} verdict @param {Flow[]} failed @param {Successes} successes @param {number} now */
-export function judgeState(verdict, failed, successes, now) {
+export function judgeState(verdict, failed, successes, now, lastCounted = 0) {
   const isConfigured = BY_CONFIGURATION.has(verdict.reason);
   const isRuntime = !isConfigured && !BY_REQUEST.has(verdict.reason);
   const anyServer = !isRuntime || OF_DEPARTED_POD.has(verdict.reason);
@@ -94,7 +108,11 @@ export function judgeState(verdict, failed, successes, now) {
     const [flow] = flows;
     /** @param {string[]} pods */
     const timesOf = (...pods) => successes.get(flow.route)?.get(JSON.stringify([formOf(flow), ...pods])) ?? [];
-    const recovery = findRecovery(flows, timesOf(flow.target, flow.ips[0]), anyServer ? timesOf() : timesOf(flow.target), now);
+    let recovery = findRecovery(flows, timesOf(flow.target, flow.ips[0]), anyServer ? timesOf() : timesOf(flow.target), now);
+    if (recovery !== null && lastCounted >= recovery.since) {
+      const since = timesOf(flow.target, flow.ips[0]).find((time) => time > lastCounted);
+      recovery = since !== undefined && now - lastCounted > REPORT_DELAY ? { ...recovery, since } : null;
+    }
     if (recovery === null || verdict.dependsOnRequest) {
       for (const other of flows) open.add(other);
       isFailing ||= !isOverdue(flows, MIN_SILENCE, now);
@@ -106,7 +124,7 @@ export function judgeState(verdict, failed, successes, now) {
     worksSince = Math.max(worksSince, recovery.since);
   }
   if (open.size === 0) return isFixed ? { name: "fixed", rank: 4, worksSince } : { name: "stopped", rank: 3, worksSince };
-  isFailing ||= !isOverdue(sorted.filter((flow) => open.has(flow)), MIN_SILENCE, now);
+  isFailing ||= !isOverdue(sorted.filter((flow) => open.has(flow)), MIN_SILENCE, now) || now - lastCounted <= MIN_SILENCE;
   const isUncertain = verdict.class === "undetermined" && !verdict.isConnecting;
   if (!isFailing) return isUncertain ? { name: "stopped", rank: 5, worksSince: null } : { name: "stopped?", rank: 2, worksSince: null };
   return isUncertain ? { name: "ongoing", rank: 1, worksSince: null } : { name: "failing", rank: 0, worksSince: null };

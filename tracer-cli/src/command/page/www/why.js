@@ -5,7 +5,7 @@ import { describeCaveat, showFix } from "./detail.js";
 import { countOf, fullRecord } from "./flows.js";
 import { describeProblems } from "./problems.js";
 import { BY_REQUEST } from "./reasons.js";
-import { indexSuccesses, judgeState } from "./state.js";
+import { findLastCounted, indexSuccesses, judgeState } from "./state.js";
 
 /** The number of client-server pairs that are shown for each cause. */
 const MAX_PAIRS = 5;
@@ -28,9 +28,12 @@ function describeRange(first, last) {
 
 /** Returns the problems with their states. Those that still fail come first. Within a state, rejected flows come
     first, and then the largest problem. */
-function sortProblems(problems, allFlows, now) {
+function sortProblems(problems, allFlows, { now, sampled }) {
   const successes = indexSuccesses(problems.flatMap((problem) => problem.failed), allFlows);
-  const judged = problems.map((problem) => ({ ...problem, state: judgeState(problem.flow, problem.failed, successes, now) }));
+  const judged = problems.map((problem) => {
+    const lastCounted = findLastCounted(problem.failed, sampled);
+    return { ...problem, isSampled: lastCounted > 0, state: judgeState(problem.flow, problem.failed, successes, now, lastCounted) };
+  });
   const rank = (problem) => problem.flow.class === "rejected" ? 0 : 1;
   return judged.sort((a, b) => a.state.rank - b.state.rank || rank(a) - rank(b) || b.count - a.count);
 }
@@ -48,10 +51,10 @@ function describeTotals(groups, flows, tally, { allClear, since }) {
 
 /** Shows the problems of `flows` in `view`: a table, and the details of one of them. `allFlows` also has the flows that
     the filter hides, because they may explain the others. `tally` is the result of `countAll` for `flows`.
-    `coverage` has `limitations` (the reasons why flows may be missing), `since` and `now` (the covered time) and
-    `allClear`. */
+    `coverage` has `limitations` (the reasons why flows may be missing), `since` and `now` (the covered time),
+    `allClear`, and `sampled` (the pods of which failures were only counted). */
 export function showWhy(view, flows, allFlows, tally, filter, coverage, onOpen) {
-  const groups = sortProblems(tally.problems, allFlows, coverage.now);
+  const groups = sortProblems(tally.problems, allFlows, coverage);
   const shown = groups.slice(0, MAX_CAUSES);
   const ownFix = ({ flow }) => flow.match === null ? null : fullRecord(flow).failure.fix;
   // A fix repairs the route. If a flow has a symptom, its route already works, so there is nothing to fix.
@@ -88,7 +91,7 @@ function formatTime(milliseconds) {
   return new Date(milliseconds).toISOString().slice(11, 19);
 }
 
-function showRow({ flow, state, isHidden, last, count, callers, to }, number, onChoose) {
+function showRow({ flow, state, isHidden, isSampled, last, count, callers, to }, number, onChoose) {
   const [caller] = [...callers].sort();
   const style = { failing: "rejected", ongoing: "undetermined" }[state.name] ?? "";
   const colon = to.lastIndexOf(":");
@@ -97,7 +100,7 @@ function showRow({ flow, state, isHidden, last, count, callers, to }, number, on
     html("td", { class: "whole" }, html("button", { "aria-label": `Show problem ${number}` }, String(number))),
     html("td", { class: `whole ${style}` }, state.name === "fixed" ? `fixed ${formatTime(state.worksSince)}` : isHidden && state.name === "failing" ? "retried" : state.name),
     html("td", { class: "whole" }, last.slice(11, 19)),
-    html("td", { class: "whole" }, String(count)),
+    html("td", { class: "whole" }, `${count}${isSampled ? "+" : ""}`),
     html("td", {}, callers.size > 1 ? `${caller} and ${callers.size - 1} more` : caller),
     html("td", {}, to.slice(0, colon), html("span", { class: "whole" }, to.slice(colon))),
     html("td", {}, flow.class === "undetermined" ? `undetermined: ${flow.why}` : flow.why));
@@ -126,7 +129,7 @@ function mostFrequent(pairs) {
 }
 
 /** Shows one group. `findFix()` returns its `FixReport`. */
-function showCause({ flow, to, state, count, counted, hasRequests, isHidden, responses, first, last, pairs }, onOpen, findFix) {
+function showCause({ flow, to, state, count, counted, hasRequests, isHidden, isSampled, responses, first, last, pairs }, onOpen, findFix) {
   const { symptom, ...record } = fullRecord(flow);
   const { explanation, remedy } = flow.isFailure ? record : symptom ?? record;
   const got = responses.size > 0 ? ` (${[...responses].join(", ")})` : "";
@@ -153,7 +156,7 @@ function showCause({ flow, to, state, count, counted, hasRequests, isHidden, res
   }, "Show a patch");
   return html("article", { class: "cause" },
     html("h2", {}, badge(flow.class), html("span", {}, flow.why)),
-    html("div", { class: "quiet" }, `${countOf(count, isHidden ? "error" : hasRequests ? "request" : "flow")} to ${to}${got}, ${describeRange(first, last)} UTC`),
+    html("div", { class: "quiet" }, `${isSampled ? "at least " : ""}${countOf(count, isHidden ? "error" : hasRequests ? "request" : "flow")} to ${to}${got}, ${describeRange(first, last)} UTC`),
     html("ul", {}, ...mostFrequent(pairs).map(([pair, { count, flow }]) =>
       html("li", {}, html("span", {}, String(count)), html("button", { onclick: () => onOpen(flow) }, countedPairs.has(pair) ? pair : `${pair} (the same requests, as the other node saw them)`)))),
     pairs.size > MAX_PAIRS ? html("div", { class: "quiet small" }, `and ${pairs.size - MAX_PAIRS} more`) : null,
