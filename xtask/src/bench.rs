@@ -24,6 +24,8 @@ pub(crate) enum BenchTask {
     Fleet(BenchFlags),
     /// Measure the cost of the probes
     Kernel(BenchFlags),
+    /// Check the daemon under an incident's load: bursts, floods, open connections, memory and the journal
+    Load(BenchFlags),
     /// Measure later packets, open flows and failing requests, beside a released version
     Failures(BenchFlags),
     /// Measure the count and the cost of gRPC's errors through two real sidecars, beside a released version
@@ -52,6 +54,7 @@ pub(crate) fn start_benchmark(workspace: &Workspace, task: &BenchTask) -> Result
         BenchTask::Cluster(flags) => ("cluster", flags, &[Part::MeshPrograms, Part::KubernetesApi, Part::IstioCrds]),
         BenchTask::Fleet(flags) => ("fleet", flags, &[Part::MeshPrograms, Part::KubernetesApi, Part::IstioCrds]),
         BenchTask::Kernel(flags) => ("kernel", flags, &[Part::MeshPrograms]),
+        BenchTask::Load(flags) => ("load", flags, &Part::DEMO),
         BenchTask::Failures(flags) => ("failures", flags, &[Part::MeshPrograms]),
         BenchTask::Grpc(flags) => ("grpc", flags, &Part::DEMO),
         BenchTask::Gateway(flags) => ("gateway", flags, &[Part::MeshPrograms]),

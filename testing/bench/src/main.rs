@@ -15,6 +15,7 @@ mod fleet;
 mod gateway;
 mod grpc;
 mod kernel;
+mod load;
 mod report;
 mod storm;
 
@@ -80,6 +81,8 @@ enum Benchmark {
         #[command(flatten)]
         figures: FigureArgs,
     },
+    /// Check the daemon under an incident's load: bursts, floods, open connections, memory and the journal
+    Load(load::LoadBenchArgs),
     /// Measure later packets, open flows and failing requests, beside a released version
     Failures(failures::FailureBenchArgs),
     /// Measure the count and the cost of gRPC's errors through two real sidecars, beside a released version
@@ -112,6 +115,7 @@ fn main() -> ExitCode {
             export::run_export_bench(&workspace, pairs, json.as_deref())
         }
         Benchmark::Cluster { pods, json } => cluster::run_cluster_bench(&workspace, pods, json.as_deref()),
+        Benchmark::Load(args) => load::run_load_bench(&workspace, &args),
         Benchmark::Failures(args) => failures::run_failure_bench(&workspace, &args),
         Benchmark::Grpc(args) => grpc::run_grpc_bench(&workspace, &args),
         Benchmark::Gateway(args) => gateway::run_gateway_bench(&workspace, &args),

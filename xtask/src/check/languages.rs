@@ -1,4 +1,4 @@
-//! Runs gofmt and `go vet`, eslint and `tsc --checkJs`, ruff and shellcheck on the files that are not exempt.
+//! Runs gofmt and `go vet`, eslint and `tsc --checkJs`, ruff and ty, and shellcheck on the files that are not exempt.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -32,12 +32,13 @@ const EXEMPT: [&str; 13] = [
 /// Runs one tool on files, whose paths are relative to a folder.
 type Lint = fn(&Workspace, &Path, &[&Path]) -> Result<()>;
 
-const LINTS: [(&str, Linters, Lint); 6] = [
+const LINTS: [(&str, Linters, Lint); 7] = [
     ("gofmt", Linters::Go, gofmt),
     ("go vet", Linters::Go, go_vet),
     ("eslint", Linters::JavaScript, eslint),
     ("tsc", Linters::JavaScript, tsc),
     ("ruff", Linters::Python, ruff),
+    ("ty", Linters::Python, ty),
     ("shellcheck", Linters::Shell, shellcheck),
 ];
 
@@ -108,6 +109,17 @@ fn tsc(workspace: &Workspace, root: &Path, files: &[&Path]) -> Result<()> {
 fn ruff(workspace: &Workspace, root: &Path, files: &[&Path]) -> Result<()> {
     let mut ruff = Linters::Python.command(workspace, "ruff")?;
     shell::run(ruff.args(["check", "--isolated", "--no-cache", "--quiet"]).args(files).current_dir(root))
+}
+
+/// Checks the types in `files`. A file can import its neighbours, and gRPC's library, which is not installed here.
+fn ty(workspace: &Workspace, root: &Path, files: &[&Path]) -> Result<()> {
+    let mut ty = Linters::Python.command(workspace, "ty")?;
+    ty.args(["check", "--python-version", "3.11", "--output-format", "concise"]);
+    ty.args(["--config", r#"analysis.replace-imports-with-any = ["grpc"]"#]);
+    for folder in files.iter().filter_map(|file| file.parent()).collect::<BTreeSet<_>>() {
+        ty.arg("--extra-search-path").arg(root.join(folder));
+    }
+    shell::run(ty.args(files).current_dir(root))
 }
 
 fn shellcheck(workspace: &Workspace, root: &Path, files: &[&Path]) -> Result<()> {
@@ -209,6 +221,13 @@ mod tests {
     #[ignore = "full: downloads ruff"]
     fn ruff_finds_an_unknown_name() {
         assert_judges("ruff", "new.py", ["print(1)\n", "print(one)\n"], &[]);
+    }
+
+    #[test]
+    #[ignore = "full: downloads ty"]
+    fn ty_finds_a_wrong_type_from_a_neighbour() {
+        let [good, bad] = ["bit_length", "upper"].map(|method| format!("from old import ONE\nONE.{method}()\n"));
+        assert_judges("ty", "load/new.py", [&good, &bad], &[("load/old.py", "ONE: int = 1\n")]);
     }
 
     #[test]

@@ -19,7 +19,9 @@ pub(super) struct DebianProgram {
     pub(super) package: &'static str,
 }
 
-pub(super) const MESH_PROGRAMS: [DebianProgram; 4] = [
+pub(super) const MESH_PROGRAMS: [DebianProgram; 6] = [
+    DebianProgram { name: "python3", package: "python3" },
+    DebianProgram { name: "openssl", package: "openssl" },
     DebianProgram { name: "ip", package: "iproute2" },
     DebianProgram { name: "iptables", package: "iptables" },
     DebianProgram { name: "setpriv", package: "util-linux" },

@@ -21,7 +21,7 @@ pub(crate) enum Linters {
     Go,
     /// `eslint` and `tsc`.
     JavaScript,
-    /// `ruff`. Only tests are written in Python, so there is no type checker.
+    /// `ruff`, and the type checker `ty`.
     Python,
     /// `shellcheck`.
     Shell,
@@ -70,6 +70,7 @@ const SHELLCHECK: [Download; 1] = [Download {
 }];
 
 const RUFF: &str = "ruff==0.17.8";
+const TY: &str = "ty==1.5.0";
 
 /// The files that pin eslint and TypeScript.
 const NPM_FILES: [(&str, &str); 2] = [
@@ -99,7 +100,7 @@ impl Linters {
         }
         let files: &[_] = match self {
             Self::JavaScript => &[NPM_FILES[0], NPM_FILES[1], (ESLINT_CONFIG, ESLINT_RULES)],
-            Self::Python => &[("requirements.txt", RUFF)],
+            Self::Python => &[("ruff.txt", RUFF), ("ty.txt", TY)],
             Self::Go | Self::Shell => &[],
         };
         let inputs = packages.iter().map(|package| package.sha256).chain(files.iter().map(|(_, text)| *text));
@@ -110,7 +111,7 @@ impl Linters {
         eprintln!("setup: the linters for {self:?} files");
         let build_folder = downloads::create_build_folder(workspace, name)?;
         if self == Self::Python {
-            super::prebuilt::unpack_wheels(&[RUFF], &build_folder)?;
+            super::prebuilt::unpack_wheels(&[RUFF, TY], &build_folder)?;
         } else if downloads::HAS_CONDA_PACKAGES {
             downloads::unpack_conda(packages, &build_folder)?;
         }

@@ -1,0 +1,27 @@
+//! `cargo xtask bench load`: runs the checks of `testing/load` on a release build.
+
+use std::process::Command;
+
+use anyhow::{Context, Result, bail};
+use tracer_harness::workspace::{Profile, Workspace};
+
+#[derive(clap::Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct LoadBenchArgs {
+    /// The checks, their sizes and the seed. --help lists them
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    words: Vec<String>,
+}
+
+/// Runs the checks. Returns whether all meet their targets.
+pub(crate) fn run_load_bench(workspace: &Workspace, LoadBenchArgs { words }: &LoadBenchArgs) -> Result<bool> {
+    let mut python = Command::new("python3");
+    python.arg("-B").arg(workspace.root().join("testing/load/run.py"));
+    if !words.iter().any(|word| word == "--help" || word == "-h") {
+        python.arg(workspace.build_programs(Profile::Release, &["mesh-tracer"])?.join("mesh-tracer"));
+    }
+    match python.args(words).status().context("cannot start python3")?.code() {
+        Some(code @ (0 | 1)) => Ok(code == 0),
+        _ => bail!("cannot run the checks as planned; the reason is above"),
+    }
+}
