@@ -89,7 +89,7 @@ gap_kinds! {
     EventsLost = "events-lost": Lost "The daemon did not keep up with the kernel's events." "give it more CPU";
     RecordsLost = "records-lost": Lost "Records did not reach the journal or the client." "see `mesh-tracer status`";
     Evicted = "evicted": Lost "A full inventory has dropped connections." "check the rare calls yourself, as with `impact --calls`";
-    OverBudget = "over-budget": Lost "A pod opened or accepted more connections than its budget, so healthy ones were only counted." "reuse connections, raise the daemon's --pod-budget, or give the daemon more CPU";
+    OverBudget = "over-budget": Lost "A pod opened or accepted more connections than its budget or the daemon's memory allows, so healthy ones were only counted." "reuse connections, raise the daemon's --pod-budget, or give the daemon more CPU and memory";
     FailuresSampled = "failures-sampled": Lost "A pod had more failures than its budget, so some were only counted." "repair the failures that have a record, and ask again";
     SocketsUntracked = "sockets-untracked": Lost "The table of sockets was full." "see `mesh-tracer status`";
 }
