@@ -278,7 +278,7 @@ def check_budget(lab: Lab, settings: Settings) -> Result:
     made = settings.budget_connections + 1
     figures, is_ok = judge_neighbours(daemon, noisy, quiet, settings)
     records, counted = daemon.read_records(noisy), daemon.read_shed(noisy)["connects"]
-    described = count_flows(record for record in records if record["seen_from"] == "start")
+    described = count_flows(records)
     figures |= {"described": described, "counted": counted, "made": made, "own_503": f"{count_503s(records)}/1"}
     return figures, is_ok and described + counted == made and counted > 0 and count_503s(records) == 1 and "over-budget" in daemon.read_caveats(noisy)
 

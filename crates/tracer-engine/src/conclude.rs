@@ -7,7 +7,7 @@ use crate::flow::{FlowTable, FlowView, LegKey, ReportedVerdict};
 use crate::network_policy::{self, PolicyJudge};
 use crate::proxy_logs::add_proxy_logs;
 use crate::record::{Attribution, EvidenceKind, EvidenceLine, FlowEnd, FlowId, FlowRecord, LegKind, Record};
-use crate::{Engine, flow_end};
+use crate::{Engine, emit_end};
 use std::net::Ipv4Addr;
 use std::ops::ControlFlow::{self, Break, Continue};
 use tracer_istio::former_endpoints::FormerEndpoints;
@@ -154,7 +154,7 @@ impl Engine {
             Next::WaitForFacts => self.flows.wait_for_facts(key, now),
             Next::Keep(verdict) => {
                 for ended in self.flows.set_verdict(key, verdict, is_revisable) {
-                    emit(Record::End(flow_end(ended)));
+                    emit_end(ended, emit);
                 }
             }
             Next::Discard => {
@@ -227,6 +227,9 @@ impl Pass<'_> {
             // A flow that already has a record needs an end record too, so its verdict becomes final.
             Decision::NotAFlow => return provisional.map_or(Next::Discard, Next::Keep),
         };
+        if provisional.is_none() && flow.is_only_counted() {
+            return Next::Keep(ReportedVerdict { has_record: false, ..result.reported_verdict() });
+        }
         for step in self.occasion.steps() {
             if let Step::OnFlow(step) = step
                 && let Break(next) = step(self, flow, &mut result)
@@ -265,7 +268,7 @@ impl Pass<'_> {
                 emit(Record::End(end));
             }
         }
-        ReportedVerdict { reporter, class, reason }
+        ReportedVerdict { reporter, class, reason, has_record: true }
     }
 
     fn can_wait(&self) -> bool {

@@ -287,7 +287,7 @@ impl Engine {
                 self.classifier.set_first_bytes(self.reads_payload && !is_blind);
             }
             Input::Trim { flow_memory } => {
-                self.flows.trim(flow_memory, |ended| emit(Record::End(flow_end(ended))));
+                self.flows.trim(flow_memory, |ended| emit_end(ended, emit));
                 self.classifier.trim();
                 self.failures.trim();
             }
@@ -380,7 +380,7 @@ impl Engine {
             self.failures.note_socket(&self.index, &self.flows, event, &view);
         }
         match change {
-            Some(FlowChange::Ended(ended)) => emit(Record::End(flow_end(ended))),
+            Some(FlowChange::Ended(ended)) => emit_end(ended, emit),
             Some(FlowChange::Retransmitted(key)) if self.flows.take_retransmission(key) => {
                 self.conclude_flow(key, Occasion::Connecting, event.at, emit);
             }
@@ -485,9 +485,15 @@ impl Engine {
     }
 }
 
+fn emit_end(ended: EndedFlow, emit: &mut impl FnMut(Record)) {
+    if ended.verdict.has_record {
+        emit(Record::End(flow_end(ended)));
+    }
+}
+
 fn flow_end(ended: EndedFlow) -> FlowEnd {
     let EndedFlow { serial, verdict, at, reason: end_reason, bytes_sent, bytes_received, duration } = ended;
-    let ReportedVerdict { reporter, class, reason } = verdict;
+    let ReportedVerdict { reporter, class, reason, has_record: _ } = verdict;
     let outcome = match end_reason {
         EndReason::Closed => FlowOutcome::Closed,
         EndReason::Reset => FlowOutcome::Reset,

@@ -149,7 +149,12 @@ impl Classification {
     }
 
     pub fn reported_verdict(&self) -> ReportedVerdict {
-        ReportedVerdict { reporter: self.reporter, class: self.verdict.class, reason: self.verdict.reason }
+        ReportedVerdict {
+            reporter: self.reporter,
+            class: self.verdict.class,
+            reason: self.verdict.reason,
+            has_record: true,
+        }
     }
 
     /// Returns the flow's record. If this record corrects an earlier record of the flow, `revises` has the class and

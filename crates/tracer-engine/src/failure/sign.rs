@@ -396,7 +396,7 @@ impl Sighting {
     /// Returns whether this needs no record, because the flow's own record says all that is known: the flow was
     /// rejected with this request, or its client has never had an answer and may expect none.
     pub(super) fn is_reported_by_its_flow(&self) -> bool {
-        let is_rejected = self.verdict.is_some_and(|verdict| verdict.class == Class::Rejected);
+        let is_rejected = self.verdict.is_some_and(|verdict| verdict.has_record && verdict.class == Class::Rejected);
         self.is_first && (is_rejected || self.is_doubtful())
     }
 

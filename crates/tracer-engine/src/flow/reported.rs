@@ -20,6 +20,8 @@ pub struct ReportedVerdict {
     pub reporter: Reporter,
     pub class: Class,
     pub reason: Option<Reason>,
+    /// `false` for a flow that is [only counted](FlowView::is_only_counted). Its end gets no record either.
+    pub has_record: bool,
 }
 
 #[derive(Debug)]

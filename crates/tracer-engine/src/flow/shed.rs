@@ -67,6 +67,16 @@ impl FlowView<'_> {
         self.has_shed_since(self.root.started_at().before(LIFETIME))
     }
 
+    /// Returns whether the probes have counted this flow, and announced it only for a failure that has its own record.
+    /// Without its first bytes, a record of the flow would only list candidates. It has one if it ended without any
+    /// answer, because nothing else may show that.
+    pub fn is_only_counted(&self) -> bool {
+        self.is_adopted()
+            && self.root.handshake.is_none()
+            && self.root.bytes_from_server() != Some(0)
+            && self.may_lack_parent()
+    }
+
     /// Returns whether sockets of the pod with this address may have been left out during this flow.
     pub fn may_lack_sockets_of(&self, pod: IpAddr) -> bool {
         self.shed.by_address.get(&pod).is_some_and(|until| self.root.started_at() <= *until)

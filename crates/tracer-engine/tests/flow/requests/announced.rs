@@ -13,6 +13,26 @@ impl Scene {
 }
 
 #[test]
+fn an_announced_flow_has_a_record_only_if_it_ends_without_an_answer() {
+    for (is_answered, records) in [(true, 0), (false, 2)] {
+        let mut scene = Scene::new();
+        let (mut app, _) = scene.begin_call();
+        if is_answered {
+            scene.lab.wire.send(&mut app, Sender::Server, &payloads::app_response(503));
+        }
+        scene.leave_out_all_but(app.client);
+        scene.lab.wire.reset(&app, Sender::Server);
+        scene.lab.wire.events.retain(|event| event.socket == app.client);
+        let all = scene.records(&[CLIENT, SERVER]);
+        assert_eq!(
+            all.iter().filter(|own| matches!(own, Record::Flow(_) | Record::End(_))).count(),
+            records,
+            "{all:#?}"
+        );
+    }
+}
+
+#[test]
 fn blames_no_client_for_an_error_if_the_true_one_may_be_left_out() {
     for (has_shed, client) in [(false, "10.244.1.10"), (true, "0.0.0.0")] {
         let mut scene = Scene::new();
