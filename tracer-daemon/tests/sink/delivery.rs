@@ -6,7 +6,8 @@ use rcgen::generate_simple_self_signed;
 use std::fs;
 use std::time::Duration;
 use tracer_api::{ExportStatus, Line};
-use tracer_engine::record::{FlowId, FlowRecord};
+use tracer_engine::record::{FlowId, FlowRecord, ShedRecord};
+use tracer_engine::socket::ShedCounts;
 use tracer_istio::verdict::{Class, Reason};
 use tracer_recording::output::OutputRecord;
 
@@ -75,6 +76,25 @@ async fn a_rejected_flow_arrives_complete_and_can_be_searched() {
     ] {
         assert_eq!(found[name], value, "{name}");
     }
+    export.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_counts_of_a_pod_arrive_as_a_loss_with_its_name() {
+    let collector = FakeCollector::start([]);
+    let mut export = export_to(&collector, &[], &[]);
+    let FlowRecord { at, client, .. } = rejected(1);
+    let counts = ShedCounts { connects: 90, accepts: 10, error_answers: 3, ..ShedCounts::default() };
+    let shed = ShedRecord { at, since: at, ip: client.ip, owner: client.identity, counts, hides_peers: false };
+    export.push(&OutputRecord::from_shed(Box::new(shed), &sample::origin(), sample::epoch()));
+    export.pass(SECOND);
+    let batch = collector.next_batch();
+    let Ok(Line::Shed(notice)) = tracer_api::read_line(&batch.lines()[0]) else { panic!("{:?}", batch.lines()) };
+    assert_eq!((notice.shed.counts(), notice.lost.events), (counts, 103));
+    let found = attributes(&batch.records[0].attributes);
+    let values =
+        ["k8s.pod.name", "mesh_tracer.shed.sockets", "mesh_tracer.shed.failures"].map(|name| found[name].as_str());
+    assert_eq!((&*batch.records[0].event_name, values), ("mesh_tracer.loss", ["web-0", "100", "3"]));
     export.finish().await;
 }
 

@@ -168,7 +168,7 @@ fn shows_the_counts_of_a_pod_only_in_its_views_and_keeps_its_problem_failing() {
     let cells =
         tab.eval("[1, 3].map((column) => document.querySelector('.problems tbody tr').cells[column].textContent)");
     assert_eq!(cells, json!(["failing", "1+"]));
-    let mut tab = open_tab(&page, "#view=why&q=calm");
+    tab.eval("location.hash = 'view=why&q=calm'");
     tab.until("document.querySelector('#view-why').textContent.includes('No problems in 1 flow')");
     assert_eq!(tab.errors(), [""; 0]);
 }
