@@ -50,9 +50,10 @@ impl Record {
     /// Returns the flows of a folded record, and nothing for any other record.
     pub fn folded_flows(&self) -> impl Iterator<Item = FoldedFlow<'_>> {
         self.find_fold().into_iter().flat_map(move |(since, FoldedFlows { ms, serials, handshakes })| {
+            let start = since.as_duration();
             (1..).zip(ms).zip(serials).zip(handshakes).map(move |(((number, after), serial), handshake)| {
                 // The record itself has the exact time of the last flow.
-                let time = since.checked_add(SignedDuration::from_millis((*after).into())).ok();
+                let time = Timestamp::from_duration(start + SignedDuration::from_millis((*after).into())).ok();
                 let time = time.filter(|_| number < ms.len()).map_or(self.time, |time| time.min(self.time));
                 FoldedFlow { time, serial: *serial, handshake: handshake.as_deref() }
             })

@@ -7,7 +7,7 @@
 //! This module reads no clock, so the replay of a tape emits the same lines.
 
 use crate::fair::{FairStore, RecordOwner, Ticket};
-use crate::output::OutputRecord;
+use crate::output::{FoldMember, OutputRecord};
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::mem;
@@ -15,8 +15,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 use tracer_api::{Candidate, Client, GatewayVisit, Record, SentPayload, Server};
-use tracer_engine::record::{FlowId, FlowRecord};
-use tracer_engine::socket::Handshake;
+use tracer_engine::record::FlowRecord;
 use tracer_istio::net::Ktime;
 
 /// The maximum number of folds, for all pods together.
@@ -60,14 +59,6 @@ struct Fold {
     /// The record of the last item of `flows`.
     last: Option<Arc<OutputRecord>>,
     flows: Vec<FoldMember>,
-}
-
-/// What a fold keeps of each flow.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct FoldMember {
-    pub(crate) at: Ktime,
-    pub(crate) id: FlowId,
-    pub(crate) handshake: Option<Handshake>,
 }
 
 impl RecordFolder {

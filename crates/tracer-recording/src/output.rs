@@ -2,14 +2,14 @@
 
 use crate::aggregate::{DifferingFields, Repetition};
 use crate::fair::RecordOwner;
-use crate::fold::FoldMember;
 use jiff::Timestamp;
 use std::sync::{Arc, OnceLock};
 use tracer_api::{
     FoldedFlow, JsonLine, LOSS_TEXT, Loss, Origin, Outage, OutageCause, Record, RepeatedFlows, ShedNotice, Shedding,
     hash_handshake,
 };
-use tracer_engine::record::{FlowRecord, ShedRecord, VerdictScope};
+use tracer_engine::record::{FlowId, FlowRecord, ShedRecord, VerdictScope};
+use tracer_engine::socket::Handshake;
 use tracer_istio::net::Ktime;
 use tracer_istio::verdict::Class;
 use tracer_system::clock::Epoch;
@@ -44,6 +44,14 @@ enum OutputContent {
     Shed(Box<ShedRecord>),
     /// A line that an earlier daemon on this node wrote to the journal.
     FromJournal(Timestamp),
+}
+
+/// What a fold keeps of each flow.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FoldMember {
+    pub(crate) at: Ktime,
+    pub(crate) id: FlowId,
+    pub(crate) handshake: Option<Handshake>,
 }
 
 impl OutputRecord {
@@ -191,7 +199,8 @@ impl OutputRecord {
                 (flows.first().map_or(self.at(), |first| first.at), records(flows.len() as u64))
             }
             OutputContent::Lost(at, loss) => (*at, *loss),
-            _ => (self.at(), records(1)),
+            OutputContent::Shed(record) => (record.since, records(1)),
+            OutputContent::FromJournal(_) => (self.at(), records(1)),
         };
         Outage { lost, ..Outage::new(cause, &self.origin.node, self.epoch.at(since).min(self.time()), self.time()) }
     }

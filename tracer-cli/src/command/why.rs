@@ -79,12 +79,14 @@ struct ConcludedAnswer {
     coverage: Coverage,
     /// Whether the time range ends where the recording does, because the user chose no end.
     ends_with_recording: bool,
+    /// The part of the time range that the records reach. Unlike the covered part, it includes outages.
+    reach: Option<TimeRange>,
 }
 
 impl ConcludedAnswer {
-    fn new(answer: WhyAnswer, coverage: Coverage, ends_with_recording: bool) -> Self {
+    fn new(answer: WhyAnswer, coverage: Coverage, ends_with_recording: bool, reach: Option<TimeRange>) -> Self {
         let answer = WhyAnswer { gaps: coverage.gaps(), unknown: coverage.limitations().cloned().collect(), ..answer };
-        let mut concluded = Self { answer, coverage, ends_with_recording };
+        let mut concluded = Self { answer, coverage, ends_with_recording, reach };
         concluded.answer.conclusion = concluded.conclusion().code();
         concluded
     }
@@ -228,7 +230,7 @@ async fn find_answer(
     coverage.extend(result.state.shed.find_gaps(|shed| subject.is_in(&shed.into())));
     coverage.extend(result.flows.gateways.find_gaps(subject.can_be_host() && answer.nodes.is_empty()));
     coverage.extend(gaps::find_open_outcome(&answer, &options.guard));
-    Ok(ConcludedAnswer::new(answer, coverage, ends_with_recording))
+    Ok(ConcludedAnswer::new(answer, coverage, ends_with_recording, result.state.reach(source, range)))
 }
 
 /// Returns the number of the requests in these problems, or of the flows if `of_requests` is `false`.

@@ -2,7 +2,7 @@
 
 use super::lookups::is_dns_hook;
 use super::outages::round_up;
-use super::time_spans::{TimeQuestion, begins_after};
+use super::time_spans::{TimeQuestion, TimeRange, begins_after};
 use crate::units::format_age;
 use jiff::{SignedDuration, Timestamp};
 use tracer_api::{FactsStatus, Gap, Hook, RecordCounts, Status};
@@ -35,14 +35,23 @@ impl DaemonHistory {
     }
 }
 
+/// Returns the times since the beginning of `range` in which no daemon ran on this node.
+pub(super) fn list_restarts(status: &Status, range: TimeRange) -> impl Iterator<Item = TimeRange> {
+    let restarts = status.restarts.iter().map(|restart| TimeRange { since: restart.since, until: restart.time });
+    restarts.filter(move |restart| restart.until >= range.since)
+}
+
 /// Returns the parts of the time range that the daemon lacks, each with whether it bears on the question.
-pub(super) fn check_window(status: &Status, question: &TimeQuestion) -> Vec<(bool, Gap)> {
+///
+/// One text stands for several nodes, so `of_all` replaces this node's restarts with a time that includes those of all.
+pub(super) fn check_window(status: &Status, question: &TimeQuestion, of_all: Option<TimeRange>) -> Vec<(bool, Gap)> {
     let (since, started) = (question.range.since, status.started);
     let DaemonHistory { records, failures } = DaemonHistory::of(status);
-    let restarts: Vec<_> = status.restarts.iter().filter(|restart| restart.time >= since).collect();
+    let mut restarts: Vec<_> = list_restarts(status, question.range).map(|own| of_all.unwrap_or(own)).collect();
+    restarts.dedup();
     let has_restarted =
         !restarts.is_empty() || begins_after(started, since) && started.duration_since(failures) > STARTUP;
-    let resumed = restarts.last().map_or(started, |restart| round_up(restart.time));
+    let resumed = restarts.last().map_or(started, |restart| round_up(restart.until));
     // Each remedy closes both gaps, so it names no time before a restart.
     let later =
         |time: Timestamp| format!("ask with --since {:.0}", if has_restarted { time.max(resumed) } else { time });
@@ -68,7 +77,7 @@ pub(super) fn check_window(status: &Status, question: &TimeQuestion) -> Vec<(boo
         found.push((bears, Gap::new(GapKind::Window, says).with_remedy(remedy)));
     }
     if has_restarted {
-        let times = restarts.iter().map(|own| format!(", from {:.0} to {:.0}", own.since, round_up(own.time)));
+        let times = restarts.iter().map(|own| format!(", between {:.0} and {:.0}", own.since, round_up(own.until)));
         let times = times.collect::<Vec<_>>().concat();
         let says = format!("the daemon restarted at {started:.0}, and nothing was recorded while no daemon ran{times}");
         found.push((true, Gap::new(GapKind::Window, says).with_remedy(later(started))));

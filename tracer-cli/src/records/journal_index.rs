@@ -38,6 +38,8 @@ pub(crate) struct JournalIndex {
     has_record: bool,
     /// Whether only the records can show that a daemon watched later requests.
     needs_failures: bool,
+    /// Whether only the records can show that a daemon folds, because a journal has no state file.
+    needs_folds: bool,
 }
 
 #[derive(Debug)]
@@ -73,13 +75,17 @@ impl JournalIndex {
     /// Opens the journals with their rotated files and their failure journals.
     pub(crate) async fn open(paths: &[PathBuf]) -> Result<Self, CommandError> {
         let (mut opened, mut files, mut state) = (OpenedFiles::default(), Vec::new(), Vec::new());
+        let mut needs_folds = false;
         for path in paths {
-            state.extend(opened.read_state(path)?);
+            let own = opened.read_state(path)?;
+            let has_state = !own.is_empty();
+            state.extend(own);
             let Some(set) = opened.open_set(path, true)? else { continue };
+            needs_folds |= !has_state;
             files.extend(set.previous.into_iter().chain([set.current]).chain(set.failures));
         }
         files.sort_by_key(|(path, _)| is_failure_journal(path));
-        let mut index = Self { needs_failures: !has_failure_journals(paths), ..Self::default() };
+        let mut index = Self { needs_failures: !has_failure_journals(paths), needs_folds, ..Self::default() };
         for (path, file) in files {
             if is_failure_journal(&path) {
                 index.state.full_spans.get_or_insert_with(|| index.state.spans.clone());
@@ -158,7 +164,7 @@ impl JournalIndex {
         };
         let SourceState { spans, thorough_nodes, outages, .. } = &mut self.state;
         spans.add(node, run_of(id), TimeRange::at(time));
-        if !outages.is_folding(node) && is_folded(line) {
+        if self.needs_folds && !outages.is_folding(node) && is_folded(line) {
             outages.add_folding_node(node);
         }
         if self.needs_failures && !thorough_nodes.contains(node) && has_failure(line) {

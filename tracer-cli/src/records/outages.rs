@@ -67,27 +67,25 @@ impl Outages {
         self.join_in(range).filter_map(|(node, cause, time, records)| {
             let (from, to) = (format!("{:.0}", time.since), format!("{:.0}", round_up(time.until)));
             let later = format!("ask with --since {to}");
+            let see_status = format!("see `mesh-tracer status`, or {later}");
             let (kind, says, remedy) = match cause {
-                OutageCause::Unwritten => (
-                    GapKind::RecordsLost,
-                    format!("the journal lost {} from {from} to {to}: its disk was full or too slow", count(records, "record")),
-                    format!("see `mesh-tracer status`, or {later}"),
-                ),
-                OutageCause::FailuresUnwritten => (
-                    GapKind::RecordsLost,
-                    format!("the failure journal lacks records from {from} to {to}"),
-                    format!("see `mesh-tracer status`, or {later}"),
-                ),
-                OutageCause::Killed => (
-                    GapKind::RecordsLost,
-                    format!("records from {from} to {to} are missing: the daemon was killed before it could write them"),
-                    later,
-                ),
-                OutageCause::Unfinished => (
-                    GapKind::Window,
-                    format!("records since {from} may be missing: the daemon was killed, or its journal was copied while it ran"),
-                    format!("ask with --until {from}"),
-                ),
+                OutageCause::Unwritten => {
+                    let records = count(records, "record");
+                    let says = format!("the journal lost {records} from {from} to {to}: its disk was full or too slow");
+                    (GapKind::RecordsLost, says, see_status)
+                }
+                OutageCause::FailuresUnwritten => {
+                    (GapKind::RecordsLost, format!("the failure journal lacks records from {from} to {to}"), see_status)
+                }
+                OutageCause::Killed => {
+                    let why = "the daemon was killed before it could write them";
+                    (GapKind::RecordsLost, format!("records from {from} to {to} are missing: {why}"), later)
+                }
+                OutageCause::Unfinished => {
+                    let why = "the daemon was killed, or its journal was copied while it ran";
+                    let says = format!("records since {from} may be missing: {why}");
+                    (GapKind::Window, says, format!("ask with --until {from}"))
+                }
                 OutageCause::Folding | OutageCause::Restart | OutageCause::Stopped => return None,
             };
             Some((node, Gap::new(kind, says).with_remedy(remedy)))

@@ -1,6 +1,6 @@
 //! What a source shows about itself while it is read, and the gaps that follow from that (`docs/records.md#gaps`).
 
-use super::daemon_history::{DaemonHistory, check_state, check_window};
+use super::daemon_history::{DaemonHistory, check_state, check_window, list_restarts};
 use super::outages::{Outages, leave_out};
 use super::peers::RemotePeers;
 use super::shed_pods::ShedPods;
@@ -213,13 +213,13 @@ impl SourceState {
 
     /// Returns the part of `range` for which all nodes have all failures and rejected flows.
     pub(crate) fn covered(&self, source: &RecordSource, range: TimeRange) -> Option<TimeRange> {
-        let restarts = self.statuses.iter().flat_map(|status| &status.restarts);
-        let restarts = restarts.map(|restart| TimeRange { since: restart.since, until: restart.time });
+        let of_journals = self.spans.find_pauses(range).filter(|_| matches!(source, RecordSource::Journal(_)));
+        let restarts = self.statuses.iter().flat_map(|status| list_restarts(status, range)).chain(of_journals);
         leave_out(self.reach(source, range)?, self.outages.find_times(range).chain(restarts))
     }
 
     /// Returns the part of `range` that the records of all nodes reach.
-    fn reach(&self, source: &RecordSource, range: TimeRange) -> Option<TimeRange> {
+    pub(crate) fn reach(&self, source: &RecordSource, range: TimeRange) -> Option<TimeRange> {
         match source {
             RecordSource::Journal(_) | RecordSource::Tape(_) => self.spans.shared(range),
             RecordSource::Store(_) => Some(range),
@@ -303,9 +303,11 @@ impl SourceState {
         // The first text stands for all that are like it, so begin with the daemon whose failures begin latest.
         let mut statuses: Vec<&Status> = self.statuses.iter().collect();
         statuses.sort_by_key(|status| (Reverse(DaemonHistory::of(status).failures), &status.node));
+        let restarts = self.statuses.iter().flat_map(|status| list_restarts(status, question.range));
+        let of_all = restarts.reduce(TimeRange::join).filter(|_| statuses.len() > 1);
         let own = statuses.into_iter().flat_map(|status| {
             // Without a time, the question is about the backlog.
-            let window = (question.range.since > Timestamp::MIN).then(|| check_window(status, question));
+            let window = (question.range.since > Timestamp::MIN).then(|| check_window(status, question, of_all));
             let found = window.into_iter().flatten().chain(check_state(status, question.range.since));
             found.map(|(bears, gap)| (status.node.as_str(), bears, gap))
         });

@@ -120,6 +120,11 @@ impl TimeSpans {
         self.whole().and_then(|_| self.of_nodes().try_fold(range, TimeRange::intersect))
     }
 
+    /// Returns the times between the runs of each node that touch `range`.
+    pub(super) fn find_pauses(&self, range: TimeRange) -> impl Iterator<Item = TimeRange> {
+        self.nodes.values().flat_map(move |runs| find_restarts(runs, range))
+    }
+
     /// Returns what each node lacks of the time range, and whether that bears on the question.
     pub(super) fn check(&self, question: &TimeQuestion) -> Vec<(&str, bool, Gap)> {
         let Some(whole) = self.whole() else { return Vec::new() };
@@ -127,7 +132,10 @@ impl TimeSpans {
         for (node, runs) in &self.nodes {
             let Some(own) = runs.values().copied().reduce(TimeRange::join) else { continue };
             let edges = self.check_edges(own, whole, shared.unwrap_or(own), question);
-            let restarts = find_restarts(runs, question.range).map(|gap| (true, gap));
+            let restarts = find_restarts(runs, question.range).map(|TimeRange { since: end, until: since }| {
+                let says = format!("the recording has nothing from {end:.0} to {since:.0}, when the daemon restarted");
+                (true, Gap::new(GapKind::Window, says).with_remedy(format!("ask with --since {since:.0}")))
+            });
             found.extend(edges.into_iter().chain(restarts).map(|(bears, gap)| (&**node, bears, gap)));
         }
         found
@@ -166,16 +174,15 @@ impl TimeSpans {
     }
 }
 
-/// Returns a gap for each time between two runs of a daemon that touches `range`.
-fn find_restarts(runs: &BTreeMap<Option<u64>, TimeRange>, range: TimeRange) -> impl Iterator<Item = Gap> {
+/// Returns each time between two runs of a daemon that touches `range`.
+fn find_restarts(runs: &BTreeMap<Option<u64>, TimeRange>, range: TimeRange) -> impl Iterator<Item = TimeRange> {
     let mut runs: Vec<TimeRange> = runs.iter().filter(|(run, _)| run.is_some()).map(|(_, span)| *span).collect();
     runs.sort_by_key(|run| run.since);
     let mut latest = runs.first().map_or(Timestamp::MIN, |run| run.until);
     runs.into_iter().filter_map(move |TimeRange { since, until }| {
         let end = latest;
         latest = latest.max(until);
-        let says = format!("the recording has nothing from {end:.0} to {since:.0}, when the daemon restarted");
         (since > end && end < range.until && begins_after(since, range.since))
-            .then(|| Gap::new(GapKind::Window, says).with_remedy(format!("ask with --since {since:.0}")))
+            .then_some(TimeRange { since: end, until: since })
     })
 }

@@ -583,8 +583,11 @@ struct LargeFleet {
 impl LargeFleet {
     fn start() -> Self {
         let journal = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/data/tapes/basic/expected.jsonl");
-        let records = fs::read_to_string(journal).unwrap().lines().map(str::to_owned).collect();
-        let daemons = SimulatedDaemons { nodes: 1000, records, exec_time: Duration::from_millis(100) };
+        Self::with_records(1000, fs::read_to_string(journal).unwrap().lines().map(str::to_owned).collect())
+    }
+
+    fn with_records(nodes: u32, records: Vec<String>) -> Self {
+        let daemons = SimulatedDaemons { nodes, records, exec_time: Duration::from_millis(100) };
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let fleet = runtime.block_on(SimulatedFleet::start(daemons)).unwrap();
         let kubeconfig = tempfile::NamedTempFile::new().unwrap();

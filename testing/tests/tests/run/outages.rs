@@ -85,7 +85,7 @@ fn admits_the_time_of_the_records_that_a_killed_daemon_held() {
     for answer in [why("--journal", &journal), why("--socket", &next.path("flows.sock"))] {
         find_gap(&answer, "are missing: the daemon was killed");
     }
-    find_gap(&why("--socket", &next.path("flows.sock")), "nothing was recorded while no daemon ran, from");
+    find_gap(&why("--socket", &next.path("flows.sock")), "nothing was recorded while no daemon ran, between");
     let text = fs::read_to_string(&journal).unwrap();
     let first: Value = serde_json::from_str(text.lines().next().unwrap()).unwrap();
     let [notice] = &find_notices(&journal, "killed")[..] else { panic!("{text}") };

@@ -100,16 +100,16 @@ impl<'w> AnswerWriter<'w> {
     }
 
     fn write_head(&self, concluded: &ConcludedAnswer, out: &mut String) -> fmt::Result {
-        let WhyAnswer { subject, since, until, covered_since, covered_until, nodes, .. } = self.answer;
+        let WhyAnswer { subject, since, until, nodes, .. } = self.answer;
         let WhyAnswer { hidden, hidden_requests, unseen, similar_names, .. } = self.answer;
-        let summary = summarize(self.answer, concluded.conclusion(), &|time| self.format_time(time));
+        let summary = summarize(concluded, &|time| self.format_time(time));
         self.write_line(&format!("{subject}: {summary}"), BOLD, out)?;
         let describe_range = |since: Timestamp, until: Timestamp| {
             let end = until.strftime(if is_same_day(since, until) { "%T" } else { "%F %T" });
             format!("{} to {end} UTC", since.strftime("%F %T"))
         };
-        let range = match covered_since.zip(*covered_until) {
-            Some((since, until)) => describe_range(since, until),
+        let range = match concluded.reach {
+            Some(reach) => describe_range(reach.since, reach.until),
             None => format!("the records do not cover {}", describe_range(*since, *until)),
         };
         let nodes = match nodes.len() {
@@ -487,7 +487,7 @@ mod tests {
             gaps: vec![Gap::new(GapKind::Window, "this gap does not fit into one line of a narrow terminal")],
             conclusion: "problems".into(),
         };
-        let answer = ConcludedAnswer { answer, coverage: Coverage::new(None), ends_with_recording: true };
+        let answer = ConcludedAnswer { answer, coverage: Coverage::new(None), ends_with_recording: true, reach: None };
         for columns in 40..=120 {
             let text =
                 anstream::adapter::strip_str(&full_text(&answer, Detail::First, columns, ClusterFlags::default()))

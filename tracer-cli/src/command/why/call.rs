@@ -95,3 +95,8 @@ pub(super) fn hash(value: impl Hash) -> u64 {
     value.hash(&mut hasher);
     hasher.finish()
 }
+
+/// Returns a number that stands for a handshake. A daemon writes it as 16 hexadecimal digits.
+pub(super) fn read_handshake(handshake: &str) -> u64 {
+    u64::from_str_radix(handshake, 16).unwrap_or_else(|_| hash(handshake))
+}

@@ -4,7 +4,7 @@
 //! Records may arrive in any order, and more than once. If a flow has several records, the newest one counts. Failures
 //! have the id of their flow, but each of them counts on its own.
 
-use super::call::{FlowOrder, NO_SUCCESS, ObservedCall, hash, shows_success};
+use super::call::{FlowOrder, NO_SUCCESS, ObservedCall, hash, read_handshake, shows_success};
 use super::folds::{FoldedCall, SubjectFolds, UnfoldedFlow};
 use super::gateways::SeenGateways;
 use super::problems::{FlowCount, group_problems};
@@ -99,7 +99,7 @@ struct LatestReport {
     route: Option<usize>,
     /// Present if the record stands for many flows: their number, and whether the source reported them.
     repeated: Option<(u64, bool)>,
-    /// Present if the other node may report the same flow: a hash of the handshake, and whether this is the source's.
+    /// Present if the other node may report the same flow: the handshake as a number, and whether this is the source's.
     handshake: Option<(u64, bool)>,
 }
 
@@ -121,7 +121,9 @@ impl SearchResult {
     ) {
         // A record for many flows has the time of the last one.
         let first = record.repeated.as_ref().map_or(record.time, |repeated| repeated.since.min(record.time));
-        let in_range = if record.is_folded() {
+        let in_range = if range.contains(first) && range.contains(record.time) && record.is_folded() {
+            record.flow_count()
+        } else if record.is_folded() {
             record.folded_flows().filter(|flow| range.contains(flow.time)).count() as u64
         } else {
             u64::from(range.contains(record.time) || record.has_problem() && range.contains(first))
@@ -242,7 +244,8 @@ impl SubjectFlows {
         let is_one_call = record.repeated.as_ref().is_none_or(|repeated| repeated.various.iter().all(is_anonymous));
         let (time, order) = (record.time, FlowOrder::of(&record.id));
         let success = (has_worked(record) && is_one_call).then(|| Success { call, time, order });
-        let handshake = shared_handshake(record).map(|handshake| (hash(handshake), record.reporter == "source"));
+        let handshake =
+            shared_handshake(record).map(|handshake| (read_handshake(handshake), record.reporter == "source"));
         self.flows.insert(flow, LatestReport { time, is_application, problem, success, route, repeated, handshake });
     }
 
@@ -412,9 +415,8 @@ impl SubjectFlows {
         let mut reports = self.reconciled_reports();
         judge_tries(&self.table.series, &self.routes, watch, &mut reports);
         let healthy = self.flows.iter().filter(|(id, _)| !self.flows_with_failures.contains(id));
-        let routes = reports.iter().map(|report| report.call.route).collect();
-        let folded = self.folds.find_successes(&routes).filter(|flow| !self.flows_with_failures.contains(&flow.id));
-        let others = folded.map(|flow| flow.success).chain(self.other_successes.iter().copied());
+        let folded = self.folds.find_successes(&reports, watch.sampled, &self.flows_with_failures);
+        let others = folded.into_iter().chain(self.other_successes.iter().copied());
         let successes = Successes::new(&reports, healthy.filter_map(|(_, flow)| flow.success).chain(others));
         group_problems(&self.table.series, &self.routes, &reports, &successes, watch, is_in_series)
     }

@@ -1,12 +1,15 @@
 //! The subject's flows that folded records list. A day has millions of them, so they are kept more compactly than
 //! flows with a record of their own.
 
-use super::call::{FlowOrder, ObservedCall, hash};
+use super::call::{FlowOrder, ObservedCall, hash, read_handshake};
+use super::series::Report;
 use super::state::Success;
 use jiff::Timestamp;
 use std::collections::{HashMap, HashSet};
 use std::num::NonZeroU64;
-use tracer_api::Record;
+use tracer_api::{Record, Shedding};
+
+const FILTER_SIZE: usize = 1 << 19;
 
 /// The folds by a hash of the id of their first flow.
 #[derive(Debug, Default)]
@@ -34,7 +37,6 @@ struct SubjectFold {
 struct ListedFlow {
     time: Timestamp,
     serial: u64,
-    /// A hash of the handshake.
     handshake: Option<NonZeroU64>,
 }
 
@@ -51,13 +53,13 @@ pub(super) struct UnfoldedFlow {
 impl SubjectFolds {
     /// Adds the flows of a record whose time `is_in_range`.
     pub(super) fn add(&mut self, record: &Record, common: FoldedCall, is_in_range: impl Fn(Timestamp) -> bool) {
-        let flows = record.folded_flows().filter(|flow| is_in_range(flow.time)).map(|flow| ListedFlow {
+        let listed = record.folded_flows().filter(|flow| is_in_range(flow.time)).map(|flow| ListedFlow {
             time: flow.time,
             serial: flow.serial,
-            handshake: flow.handshake.map(hash).and_then(NonZeroU64::new),
+            handshake: flow.handshake.map(read_handshake).and_then(NonZeroU64::new),
         });
-        let mut flows: Vec<_> = flows.collect();
-        flows.shrink_to_fit();
+        let mut flows = Vec::with_capacity(record.flow_count() as usize);
+        flows.extend(listed);
         let run = record.id.rsplit_once('-').map_or(&*record.id, |(run, _)| run).to_owned();
         let key = hash((&run, flows.first().map(|first| first.serial)));
         // A daemon also sends a fold that is still open, so the same fold can come again with more flows.
@@ -73,9 +75,19 @@ impl SubjectFolds {
     /// Removes and returns the flows with one of these handshakes.
     pub(super) fn unfold(&mut self, handshakes: &HashSet<u64>) -> Vec<UnfoldedFlow> {
         let mut unfolded = Vec::new();
+        // Most flows have no other report, and this test takes a fraction of the time of a look-up in the set.
+        let mut may_be_wanted = vec![false; FILTER_SIZE];
+        for handshake in handshakes {
+            may_be_wanted[*handshake as usize % FILTER_SIZE] = true;
+        }
+        let is_wanted =
+            |own: NonZeroU64| may_be_wanted[own.get() as usize % FILTER_SIZE] && handshakes.contains(&own.get());
         for SubjectFold { common, run, flows } in self.0.values_mut() {
-            let is_wanted = |flow: &mut ListedFlow| flow.handshake.is_some_and(|own| handshakes.contains(&own.get()));
-            unfolded.extend(flows.extract_if(.., is_wanted).map(|flow| flow.unfold(*common, run)));
+            unfolded.extend(
+                flows
+                    .extract_if(.., |flow| flow.handshake.is_some_and(is_wanted))
+                    .map(|flow| flow.unfold(*common, run)),
+            );
         }
         unfolded
     }
@@ -98,10 +110,39 @@ impl SubjectFolds {
         })
     }
 
-    /// Returns the flows that have worked on these routes.
-    pub(super) fn find_successes(&self, routes: &HashSet<u64>) -> impl Iterator<Item = UnfoldedFlow> {
-        let folds = self.0.values().filter(|fold| fold.common.has_worked && routes.contains(&fold.common.call.route));
-        folds.flat_map(|fold| fold.flows.iter().map(|flow| flow.unfold(fold.common, &fold.run)))
+    /// Returns the successes that bear on the state of a problem: the first and the last one of each fold, and the
+    /// first one after each failure on its route or in `sampled`. A flow with an id in `failed` is no success.
+    pub(super) fn find_successes(
+        &self,
+        reports: &[Report],
+        sampled: &[Shedding],
+        failed: &HashSet<u64>,
+    ) -> Vec<Success> {
+        let mut failures: HashMap<u64, Vec<Timestamp>> = HashMap::new();
+        for report in reports {
+            failures.entry(report.call.route).or_default().extend([report.since, report.time]);
+        }
+        failures.values_mut().for_each(|times| times.sort_unstable());
+        let mut counted: Vec<_> = sampled.iter().map(|shed| shed.until).collect();
+        counted.sort_unstable();
+        let mut successes = Vec::new();
+        for SubjectFold { common, run, flows } in self.0.values().filter(|fold| fold.common.has_worked) {
+            let Some(times) = failures.get(&common.call.route) else { continue };
+            let to_success = |flow: &ListedFlow| {
+                Some(flow.unfold(*common, run)).filter(|flow| !failed.contains(&flow.id)).map(|flow| flow.success)
+            };
+            successes.extend(flows.iter().rev().find_map(to_success));
+            let mut rest = flows.iter();
+            let mut next = rest.find_map(to_success);
+            while let Some(success) = next {
+                successes.push(success);
+                let later =
+                    [times, &counted].map(|times| times.get(times.partition_point(|time| *time < success.time)));
+                let failure = later.into_iter().flatten().min();
+                next = failure.and_then(|time| rest.by_ref().filter(|flow| flow.time > *time).find_map(to_success));
+            }
+        }
+        successes
     }
 }
 

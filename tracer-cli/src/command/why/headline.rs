@@ -1,5 +1,6 @@
 //! The first line of an answer.
 
+use super::ConcludedAnswer;
 use super::state::may_be_other_requests;
 use crate::command::text::count;
 use jiff::Timestamp;
@@ -7,12 +8,12 @@ use tracer_api::{AllClear, Conclusion, Problem, WhyAnswer};
 use tracer_istio::gap::GapKind;
 
 /// Returns a text such as `62 requests failed, and 2 of 9 flows rejected`.
-pub(super) fn summarize(answer: &WhyAnswer, conclusion: Conclusion, format: &dyn Fn(Timestamp) -> String) -> String {
-    let WhyAnswer { troubles, earlier, .. } = answer;
-    let begin = answer.covered_since.filter(|begin| begin.as_second() > answer.since.as_second());
+pub(super) fn summarize(concluded: &ConcludedAnswer, format: &dyn Fn(Timestamp) -> String) -> String {
+    let answer @ WhyAnswer { troubles, earlier, .. } = &concluded.answer;
+    let begin = concluded.reach.map(|reach| reach.since).filter(|begin| begin.as_second() > answer.since.as_second());
     let begin = begin.map(|begin| format!(" since {}", format(begin))).unwrap_or_default();
     let flows = format!("{}{begin}", count_flows(answer, answer.application_flows, "application flow"));
-    let summary = match conclusion {
+    let summary = match concluded.conclusion() {
         Conclusion::Clear(clear) => reassure(clear, answer, &flows),
         _ if troubles.is_empty() => summarize_absence(answer, &flows),
         _ => count_problems(answer),

@@ -87,6 +87,22 @@ fn a_call_works_again_from_the_first_flow_of_its_fold() {
 }
 
 #[test]
+fn the_successes_between_failures_count_as_they_do_without_folds() {
+    // Only the server's node sees these failures, so the client's node does not close its fold for them.
+    for (failed, worked) in
+        [(&[5, 30][..], &[1, 10, 20, 40, 50, 200][..]), (&[5, 6, 7], &[1, 2, 8, 9]), (&[50], &[1, 2, 3])]
+    {
+        let failed = singles(&Flow { reason: Some("app-not-listening"), ..REJECTED }, "n2", failed);
+        let [from_fold, from_singles] = [folded, singles].map(|write| {
+            let edges = ["n1", "n2"].map(|node| singles(&Flow { server: "shop/db-0", ..ROUTED }, node, &[0, 300]));
+            ask(&[edges.concat(), failed.clone(), write(&ROUTED, "n1", worked)].concat(), 0, 300)["troubles"].take()
+        });
+        assert!(from_fold[0].is_object());
+        assert_eq!(from_fold, from_singles);
+    }
+}
+
+#[test]
 fn a_subject_whose_flows_may_wait_in_a_fold_is_not_called_idle() {
     let file = journal(
         &[singles(&ROUTED, "n1", &[1]), singles(&Flow { server: "shop/db-0", ..ROUTED }, "n1", &[50])].concat(),
@@ -106,4 +122,22 @@ fn notes_that_a_folded_journal_without_its_state_may_lack_its_last_folds() {
     assert!(has_note());
     fs::write(file.path().with_extension("jsonl.state"), super::outages::outage("stopped", 3, 3, 0)).unwrap();
     assert!(!has_note());
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn all_nodes_together_show_each_folded_connection_once() {
+    let lines = [
+        singles(&ROUTED, "n1", &[1]),
+        folded(&ROUTED, "n1", &[2, 3, 4]),
+        folded(&ROUTED, "n2", &[1, 2, 5]),
+        folded(&ROUTED, "n2", &[4]),
+        singles(&ROUTED, "n2", &[3]),
+    ];
+    let fleet = super::LargeFleet::with_records(1, lines.concat());
+    let mut observe = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
+    observe.args(["observe", "--all-nodes", "--since", &time(0), "-o", "json"]);
+    let shown = stdout(&observe.env("KUBECONFIG", fleet.kubeconfig.path()).output().unwrap());
+    let serials = |line| serde_json::from_str::<Value>(line).unwrap()["repeated"]["each"]["serials"].take();
+    assert_eq!(shown.lines().map(serials).collect::<Vec<_>>(), [Value::Null, json!([2, 3, 4]), json!([5])]);
 }

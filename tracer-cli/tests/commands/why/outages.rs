@@ -84,8 +84,23 @@ fn a_daemon_names_each_time_in_which_none_ran() {
     let args = ["shop/web", "--since", &time(0), "--socket", path.to_str().unwrap(), "-o", "json"];
     let answer = answer(&command(&args).output().unwrap());
     server.join().unwrap();
-    let times = "from 2026-11-23T10:00:02Z to 2026-11-23T10:00:05Z, from 2026-11-23T10:00:06Z to 2026-11-23T10:00:10Z";
+    let times = "between 2026-11-23T10:00:02Z and 2026-11-23T10:00:05Z, between 2026-11-23T10:00:06Z and \
+                 2026-11-23T10:00:10Z";
     assert!(gaps(&answer)[0].ends_with(times), "{answer}");
     assert_eq!(answer["gaps"][0]["remedy"], "ask with --since 2026-11-23T10:00:10Z");
     assert_eq!(answer["covered_since"], "2026-11-23T10:00:09Z");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn all_nodes_together_name_the_outage_of_each() {
+    // A simulated daemon puts its own name in the place of `node-1`, and takes only a line with the subject's name.
+    let notice = outage("killed", 100, 200, 1).replace(r#""n1""#, r#""node-1","about":"web""#);
+    let fleet = super::LargeFleet::with_records(2, [healthy([1]), vec![notice]].concat());
+    let mut why = command(&["shop/web", "--all-nodes", "--since", &time(0), "-o", "json"]);
+    let answer = answer(&why.env("KUBECONFIG", fleet.kubeconfig.path()).output().unwrap());
+    for node in ["node-0", "node-1"] {
+        let says = format!("node {node}: records from 2026-11-23T10:01:40Z to 2026-11-23T10:03:21Z are missing");
+        assert!(gaps(&answer).iter().any(|gap| gap.starts_with(&says)), "{answer}");
+    }
 }

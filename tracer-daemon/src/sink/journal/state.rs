@@ -104,17 +104,17 @@ impl StateFile {
     fn write(&mut self, text: &str) -> io::Result<()> {
         let file = match &self.file {
             Some(file) => file,
-            None => {
-                // With `read`, opening a named pipe does not block.
-                let options = &mut OpenOptions::new();
-                let options = options.create(true).truncate(false).read(true).write(true);
-                self.file.insert(private_file::open(&self.path, private_file::MODE, options)?)
-            }
+            None => self.file.insert(open_for_overwrite(&self.path)?),
         };
         // A reader takes the lock for a moment, so the first attempt may fail.
         self.is_locked = self.is_locked || file.try_lock().is_ok();
         file.write_all_at(text.as_bytes(), 0)
     }
+}
+
+fn open_for_overwrite(path: &Path) -> io::Result<File> {
+    // With `read`, opening a named pipe does not block.
+    private_file::open(path, private_file::MODE, OpenOptions::new().create(true).truncate(false).read(true).write(true))
 }
 
 fn read_outages(path: &Path) -> io::Result<Vec<Outage>> {
