@@ -10,7 +10,7 @@ use crate::workspace::{Profile, Workspace};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum BenchTask {
-    /// Measure how much mesh-tracer, tcplife and tcpstates each lower the connection rate
+    /// Measure what a connection and a packet cost beside mesh-tracer, a released version and tcplife
     Storm(BenchFlags),
     /// Measure the engine (event rate, time per verdict, memory per flow), `explain`, `impact`, and the cost of a tape
     Engine(BenchFlags),
@@ -22,11 +22,11 @@ pub(crate) enum BenchTask {
     Cluster(BenchFlags),
     /// Measure what the daemons of many nodes cost the API server, and how long `why` takes with 1,000 nodes
     Fleet(BenchFlags),
-    /// Measure the cost of the probes
+    /// Measure the cost of DNS look-ups, and the daemon's start, stop and idle time
     Kernel(BenchFlags),
     /// Check the daemon under an incident's load: bursts, floods, open connections, memory and the journal
     Load(BenchFlags),
-    /// Measure later packets, open flows and failing requests, beside a released version
+    /// Measure the daemon's time for connections and failing requests, and its memory, beside a released version
     Failures(BenchFlags),
     /// Measure the count and the cost of gRPC's errors through two real sidecars, beside a released version
     Grpc(BenchFlags),

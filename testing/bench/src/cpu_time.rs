@@ -1,5 +1,6 @@
 //! Reads the processor time of a process and of its eBPF programs.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
@@ -27,27 +28,19 @@ impl Drop for ProgramStatistics {
     }
 }
 
-/// How long and how often a process's `cgroup_skb` programs have run in total. These eBPF programs run on packets.
-pub(crate) struct PacketRuns {
-    pub(crate) nanoseconds: f64,
-    pub(crate) runs: f64,
-}
-
-pub(crate) fn read_packet_runs(pid: u32) -> Result<PacketRuns> {
-    const CGROUP_SKB: f64 = 8.0;
-    let mut sum = PacketRuns { nanoseconds: 0.0, runs: 0.0 };
+/// Returns the nanoseconds for which a process's `cgroup_skb` programs have run. These eBPF programs run on packets.
+pub(crate) fn read_packet_time(pid: u32) -> Result<u64> {
+    const CGROUP_SKB: u64 = 8;
+    // A program can have several descriptors.
+    let mut times = BTreeMap::new();
     for file in fs::read_dir(format!("/proc/{pid}/fdinfo")).context("the tracer has ended")?.flatten() {
         let Ok(info) = fs::read_to_string(file.path()) else { continue };
-        let number = |key: &str| info.lines().find_map(|line| line.strip_prefix(key)?.trim().parse::<f64>().ok());
-        // Skip all other descriptors, such as those of eBPF links and maps.
-        if number("prog_type:") == Some(CGROUP_SKB)
-            && let (Some(nanoseconds), Some(runs)) = (number("run_time_ns:"), number("run_cnt:"))
-        {
-            sum.nanoseconds += nanoseconds;
-            sum.runs += runs;
+        let number = |key: &str| info.lines().find_map(|line| line.strip_prefix(key)?.trim().parse::<u64>().ok());
+        if number("prog_type:") == Some(CGROUP_SKB) {
+            times.insert(number("prog_id:"), number("run_time_ns:").unwrap_or_default());
         }
     }
-    Ok(sum)
+    Ok(times.values().sum())
 }
 
 /// Returns the processor time of all threads of a process.

@@ -19,6 +19,8 @@ const POD_RANGE: &str = "10.177.0.1/24";
 const PODS: u8 = 64;
 pub(crate) const FIRST_POD: &str = "10.177.0.1";
 
+pub(crate) const NO_BUDGET: &str = "--pod-budget=off";
+
 /// The built programs, a folder for the daemon, and two files of facts. `facts` describes the demo's cluster, and
 /// `no_facts` is an empty list.
 pub(crate) struct BenchEnvironment {
@@ -51,9 +53,14 @@ impl BenchEnvironment {
         Ok(Self { facts, ..self })
     }
 
-    /// Starts a daemon with the facts of the demo.
+    /// Starts a daemon with the facts of the demo. It has no budget, so that it describes every connection of a load.
     pub(crate) fn start_daemon(&self, extra_args: &[&str]) -> Result<Daemon> {
-        Daemon::start(&self.programs, &self.folder, FactsSource::File(&self.facts), extra_args)
+        Daemon::start(
+            &self.programs,
+            &self.folder,
+            FactsSource::File(&self.facts),
+            &[&[NO_BUDGET], extra_args].concat(),
+        )
     }
 
     pub(crate) fn start_daemon_without_facts(&self) -> Result<Daemon> {

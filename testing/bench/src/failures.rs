@@ -15,12 +15,12 @@ use tracer_harness::processes::{ChildProcess, Daemon, FactsSource, pause};
 use tracer_harness::shell;
 use tracer_harness::workspace::{Profile, Workspace};
 
-use crate::cpu_time::{ProgramStatistics, read_cpu_time, read_packet_runs};
-use crate::environment::{BenchEnvironment, FIRST_POD, read_seconds, wait_until_settled};
+use crate::cpu_time::read_cpu_time;
+use crate::environment::{BenchEnvironment, FIRST_POD, NO_BUDGET, read_seconds, wait_until_settled};
 use crate::report::{BenchReport, Bound, Figure};
 
-const REQUESTS: &str = "100000";
-const STORM_CONNECTIONS: u32 = 80_000;
+const STORM_RATE: u32 = 20_000;
+const STORM_CONNECTIONS: u32 = 4 * STORM_RATE;
 /// The connections of one process. Each takes two of its files, and the usual hard limits allow at least 20,000.
 const HELD_CONNECTIONS: u32 = 9000;
 const FAILURE_RATE: u32 = 20_000;
@@ -81,7 +81,6 @@ impl FailureBenchArgs {
 pub(crate) fn run_failure_bench(workspace: &Workspace, args: &FailureBenchArgs) -> Result<bool> {
     let versions = VersionPair::prepare(workspace, "bench-failures", args)?;
     let mut report = BenchReport::default();
-    measure_packets(&versions, args.pairs, &mut report)?;
     measure_storm(&versions, args.pairs, &mut report)?;
     measure_open_flows(&versions, &mut report)?;
     measure_failures(&versions, &mut report)?;
@@ -102,12 +101,13 @@ impl VersionPair {
         Ok(results)
     }
 
-    /// Starts a daemon with an empty journal.
-    fn start_daemon(&self, programs: &Path, flags: &[&str]) -> Result<Daemon> {
+    /// Starts a daemon with an empty journal and without a budget, which a released version lacks.
+    fn start_daemon(&self, programs: &Path) -> Result<Daemon> {
         let BenchEnvironment { folder, facts, .. } = &self.environment;
         for journal in ["flows.jsonl", "flows.jsonl.1"].map(|name| folder.join(name)).iter().filter(|it| it.exists()) {
             fs::remove_file(journal).context("cannot remove an old journal")?;
         }
+        let flags: &[&str] = if programs == self.folders[0] { &[NO_BUDGET] } else { &[] };
         Daemon::start(programs, folder, FactsSource::File(facts), &[&["--scope", "all"], flags].concat())
     }
 
@@ -140,49 +140,25 @@ fn add_both<const N: usize>(
     report.add("the same, released version", unit, Figure::new(column(released, index)));
 }
 
-/// Measures the run time of the programs on a later packet with the kernel's statistics, minus that of an empty program.
-fn measure_packets(versions: &VersionPair, pairs: usize, report: &mut BenchReport) -> Result<()> {
-    let _statistics = ProgramStatistics::enable()?;
-    let results = versions.compare("later packets", pairs, |programs| {
-        let measure = |flags: &[&str]| -> Result<[f64; 2]> {
-            let daemon = versions.start_daemon(programs, flags)?;
-            let time_per_run = |protocol: &[&str]| {
-                let before = read_packet_runs(daemon.pid())?;
-                versions.send_requests(BUSY_POD, &[&["--requests", REQUESTS], protocol].concat())?;
-                let after = read_packet_runs(daemon.pid())?;
-                ensure!(after.runs > before.runs, "no program ran on the packets");
-                Ok((after.nanoseconds - before.nanoseconds) / (after.runs - before.runs))
-            };
-            Ok([time_per_run(&["--opaque"])?, time_per_run(&[])?])
-        };
-        let (traced, empty) = (measure(&[])?, measure(&["--idle-probes"])?);
-        Ok([traced[0] - empty[0], traced[1] - empty[1]])
-    })?;
-    let bound = Some(Bound::AtMost(60.0));
-    add_both(report, ("later packet of an opaque protocol, above an empty program", "ns", bound), &results, 0);
-    add_both(report, ("later packet of HTTP/1, above an empty program", "ns", bound), &results, 1);
-    Ok(())
-}
-
-/// Measures the start of the daemon, and connections that are opened and closed as fast as possible.
+/// Measures the start of the daemon, and its load while connections are opened and closed at a constant rate.
 fn measure_storm(versions: &VersionPair, pairs: usize, report: &mut BenchReport) -> Result<()> {
     let results = versions.compare("connect storm", pairs, |programs| {
         let elapsed = shell::start_stopwatch();
-        let daemon = versions.start_daemon(programs, &[])?;
+        let daemon = versions.start_daemon(programs)?;
         let start = elapsed() * 1e3;
         let before = read_cpu_time(daemon.pid())?;
-        let storm = ["storm", "--connections", &STORM_CONNECTIONS.to_string(), "--address", FIRST_POD];
+        let (count, rate) = (STORM_CONNECTIONS.to_string(), STORM_RATE.to_string());
+        let storm = ["storm", "--connections", &count, "--rate", &rate, "--address", FIRST_POD];
         let wall = read_seconds(&versions.environment.run_lab(&storm)?, "wall")?;
         wait_until_settled(&daemon)?;
         let cpu = read_cpu_time(daemon.pid())?.saturating_sub(before).as_secs_f64();
-        let count = f64::from(STORM_CONNECTIONS);
-        Ok([count / wall, cpu * 1e6 / count, start])
+        let flows = sum_counter(&daemon.metrics()?, "meshtracer_flows_total{");
+        Ok([f64::from(STORM_CONNECTIONS) / wall, cpu * 1e6 / flows, start])
     })?;
-    add_both(report, ("connect storm", "connections/s", None), &results, 0);
-    let ratio = Figure::from_pairs(&column(&results[0], 0), &column(&results[1], 0), |new, released| new / released);
-    // Two runs of the same version differ by a few percent.
-    report.add_with_bound("connection rate, divided by that of the released version", "", ratio, Bound::AtLeast(0.97));
+    add_both(report, ("rate of connections", "/s", None), &results, 0);
     add_both(report, ("daemon time per connection", "us", None), &results, 1);
+    let ratio = Figure::from_pairs(&column(&results[0], 1), &column(&results[1], 1), |new, released| new / released);
+    report.add_with_bound("daemon time, divided by that of the released version", "", ratio, Bound::AtMost(0.5));
     add_both(report, ("start until the daemon is ready", "ms", None), &results, 2);
     Ok(())
 }
@@ -191,7 +167,7 @@ fn measure_storm(versions: &VersionPair, pairs: usize, report: &mut BenchReport)
 fn measure_open_flows(versions: &VersionPair, report: &mut BenchReport) -> Result<()> {
     const MEASURED_CLIENTS: u32 = 4;
     let results = versions.compare("open flows", 1, |programs| {
-        let daemon = versions.start_daemon(programs, &[])?;
+        let daemon = versions.start_daemon(programs)?;
         let (mut clients, mut memory) = (Vec::new(), Vec::new());
         // The connections of the first client are not counted, because they also fill the daemon's buffers.
         for number in 0..=MEASURED_CLIENTS {
@@ -216,7 +192,7 @@ fn measure_open_flows(versions: &VersionPair, report: &mut BenchReport) -> Resul
 /// Measures one pod whose requests all fail, while another pod has a single failure.
 fn measure_failures(versions: &VersionPair, report: &mut BenchReport) -> Result<()> {
     let results = versions.compare("failing requests", 1, |programs| {
-        let daemon = versions.start_daemon(programs, &[])?;
+        let daemon = versions.start_daemon(programs)?;
         let before = read_cpu_time(daemon.pid())?;
         let (count, rate) = (FAILURES.to_string(), FAILURE_RATE.to_string());
         let flags = ["--status", "503", "--connections", "16", "--requests", &count, "--rate", &rate];
@@ -230,7 +206,7 @@ fn measure_failures(versions: &VersionPair, report: &mut BenchReport) -> Result<
         let load = read_cpu_time(daemon.pid())?.saturating_sub(before).as_secs_f64() / wall * 100.0;
         // The daemon reports a failure within about 8 s.
         (0..20).for_each(|_| pause());
-        let counted = sum_failure_counter(&daemon.metrics()?);
+        let counted = sum_counter(&daemon.metrics()?, "meshtracer_failures_total");
         drop(daemon);
         let reported = count_failures_by_client(&versions.environment.folder.join("flows.jsonl"))?;
         let of = |client: &str| reported.get(client).copied().unwrap_or_default();
@@ -251,8 +227,8 @@ fn measure_failures(versions: &VersionPair, report: &mut BenchReport) -> Result<
     Ok(())
 }
 
-fn sum_failure_counter(metrics: &str) -> f64 {
-    let series = metrics.lines().filter(|line| line.starts_with("meshtracer_failures_total"));
+pub(crate) fn sum_counter(metrics: &str, name: &str) -> f64 {
+    let series = metrics.lines().filter(|line| line.starts_with(name));
     series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
 }
 

@@ -10,15 +10,15 @@ use tracer_harness::processes::{ChildProcess, Daemon, FactsSource, command_with_
 use tracer_harness::shell;
 use tracer_harness::workspace::Workspace;
 
-use crate::cpu_time::{ProgramStatistics, read_cpu_time, read_packet_runs};
+use crate::cpu_time::{ProgramStatistics, read_cpu_time, read_packet_time};
 use crate::environment::{BenchEnvironment, read_seconds};
-use crate::failures::{FailureBenchArgs, VersionPair};
+use crate::failures::{FailureBenchArgs, VersionPair, sum_counter};
 use crate::report::{BenchReport, Bound, Figure};
 
 const RATE: u32 = 5000;
 const PACED_CALLS: u32 = 10 * RATE;
 /// The calls of one run at full speed. Short runs follow the machine's changing speed more closely.
-const UNPACED_CALLS: u32 = 20_000;
+const UNPACED_CALLS: u32 = 10_000;
 const NAMES: [&str; 2] = ["this version", "the released version"];
 
 /// The lab's mesh `strict`, for as long as this value lives.
@@ -62,11 +62,9 @@ fn measure_paced(mesh: &RunningMesh, daemon: &Daemon, version: usize, report: &m
     let output = mesh.call(PACED_CALLS, Some(RATE))?;
     let per_call = |seconds: f64| Figure::new([seconds * 1e6 / f64::from(PACED_CALLS)]);
     let own = per_call(read_cpu_time(daemon.pid())?.saturating_sub(before).as_secs_f64());
-    let programs = per_call(read_packet_runs(daemon.pid())?.nanoseconds / 1e9);
+    let programs = per_call(read_packet_time(daemon.pid())? as f64 / 1e9);
     (0..8).for_each(|_| pause());
-    let metrics = daemon.metrics()?;
-    let series = metrics.lines().filter(|line| line.starts_with("meshtracer_failures_total"));
-    let counted: f64 = series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum();
+    let counted = sum_counter(&daemon.metrics()?, "meshtracer_failures_total");
     let failed = output["failed"].as_f64().context("the client reports no failed calls")?;
     let name = NAMES[version];
     let rate = Figure::new([f64::from(PACED_CALLS) / read_seconds(&output, "wall")?]);

@@ -1,4 +1,4 @@
-//! `cargo xtask bench load`: runs the checks of `testing/load` on a release build.
+//! `cargo xtask bench load` and `storm`: run a script of `testing/load` on a release build.
 
 use std::process::Command;
 
@@ -8,15 +8,15 @@ use tracer_harness::workspace::{Profile, Workspace};
 #[derive(clap::Args)]
 #[command(disable_help_flag = true)]
 pub(crate) struct LoadBenchArgs {
-    /// The checks, their sizes and the seed. --help lists them
+    /// What to measure, and its sizes. --help lists them
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     words: Vec<String>,
 }
 
-/// Runs the checks. Returns whether all meet their targets.
-pub(crate) fn run_load_bench(workspace: &Workspace, LoadBenchArgs { words }: &LoadBenchArgs) -> Result<bool> {
+/// Returns whether all figures meet their targets.
+pub(crate) fn run_script(workspace: &Workspace, script: &str, LoadBenchArgs { words }: &LoadBenchArgs) -> Result<bool> {
     let mut python = Command::new("python3");
-    python.arg("-B").arg(workspace.root().join("testing/load/run.py"));
+    python.arg("-B").arg(workspace.root().join("testing/load").join(script));
     if !words.iter().any(|word| word == "--help" || word == "-h") {
         python.arg(workspace.build_programs(Profile::Release, &["mesh-tracer"])?.join("mesh-tracer"));
     }

@@ -17,7 +17,6 @@ mod grpc;
 mod kernel;
 mod load;
 mod report;
-mod storm;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -30,14 +29,8 @@ use tracer_harness::workspace::Workspace;
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask bench", disable_help_subcommand = true)]
 enum Benchmark {
-    /// Measure how much mesh-tracer, tcplife and tcpstates each lower the connection rate
-    Storm {
-        /// Open this many connections in each run
-        #[arg(long, default_value_t = 200_000)]
-        connections: u32,
-        #[command(flatten)]
-        figures: FigureArgs,
-    },
+    /// Measure what a connection and a packet cost beside mesh-tracer, a released version and tcplife
+    Storm(load::LoadBenchArgs),
     /// Measure the engine (event rate, time per verdict, memory per flow), `explain`, `impact`, and the cost of a tape
     Engine {
         /// Repeat each measurement this many times
@@ -73,7 +66,7 @@ enum Benchmark {
         #[arg(long, value_name = "FILE")]
         json: Option<PathBuf>,
     },
-    /// Measure the cost of the probes
+    /// Measure the cost of DNS look-ups, and the daemon's start, stop and idle time
     Kernel {
         /// Open this many connections in each run
         #[arg(long, default_value_t = 200_000)]
@@ -83,7 +76,7 @@ enum Benchmark {
     },
     /// Check the daemon under an incident's load: bursts, floods, open connections, memory and the journal
     Load(load::LoadBenchArgs),
-    /// Measure later packets, open flows and failing requests, beside a released version
+    /// Measure the daemon's time for connections and failing requests, and its memory, beside a released version
     Failures(failures::FailureBenchArgs),
     /// Measure the count and the cost of gRPC's errors through two real sidecars, beside a released version
     Grpc(failures::FailureBenchArgs),
@@ -106,16 +99,14 @@ struct FigureArgs {
 fn main() -> ExitCode {
     let workspace = Workspace::current();
     shell::exit_code(match Benchmark::parse() {
-        Benchmark::Storm { connections, figures: FigureArgs { pairs, json } } => {
-            storm::run_storm_bench(&workspace, connections, pairs, json.as_deref())
-        }
+        Benchmark::Storm(args) => load::run_script(&workspace, "cost.py", &args),
         Benchmark::Engine { rounds, json } => engine::run_engine_bench(&workspace, rounds, json.as_deref()),
         Benchmark::Build { json } => build_time::run_build_bench(&workspace, json.as_deref()),
         Benchmark::Export { figures: FigureArgs { pairs, json } } => {
             export::run_export_bench(&workspace, pairs, json.as_deref())
         }
         Benchmark::Cluster { pods, json } => cluster::run_cluster_bench(&workspace, pods, json.as_deref()),
-        Benchmark::Load(args) => load::run_load_bench(&workspace, &args),
+        Benchmark::Load(args) => load::run_script(&workspace, "run.py", &args),
         Benchmark::Failures(args) => failures::run_failure_bench(&workspace, &args),
         Benchmark::Grpc(args) => grpc::run_grpc_bench(&workspace, &args),
         Benchmark::Gateway(args) => gateway::run_gateway_bench(&workspace, &args),

@@ -1,12 +1,11 @@
-//! Traffic on loopback for `cargo xtask bench`: either a connect storm (many short connections) or a stream (one
-//! connection with much data). The cost of a tracer is the difference between a run with the tracer and a run without
+//! Traffic on loopback for `cargo xtask bench`: a connect storm (many short connections), and the work of the
+//! modules below. The cost of a tracer is the difference between a run with the tracer and a run without
 //! it.
 
 pub mod grpc;
 pub mod keep_alive;
 pub mod lookups;
 
-use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream};
 use std::sync::mpsc::sync_channel;
 use std::thread;
@@ -111,58 +110,3 @@ pub struct StreamResult {
 }
 
 const MESSAGE_SIZE: usize = 64;
-const CHUNK_SIZE: usize = 64 * 1024;
-
-/// Exchanges `messages` requests and answers. The client waits for each answer before it sends the next request, so the
-/// kernel cannot merge messages. Each message is one packet, sometimes followed by a separate ACK.
-pub fn exchange_messages(messages: u64) -> Result<StreamResult> {
-    measure_stream(messages, messages * 2 * MESSAGE_SIZE as u64, |mut client, mut server| {
-        let answering = thread::spawn(move || {
-            let mut message = [0; MESSAGE_SIZE];
-            (0..messages).try_for_each(|_| server.read_exact(&mut message).and_then(|()| server.write_all(&message)))
-        });
-        let mut message = [1; MESSAGE_SIZE];
-        for _ in 0..messages {
-            client.write_all(&message)?;
-            client.read_exact(&mut message)?;
-        }
-        answering.join().expect("the answering thread does not panic")
-    })
-}
-
-/// Sends `bytes` in one direction as fast as possible.
-pub fn send_bytes(bytes: u64) -> Result<StreamResult> {
-    measure_stream(0, bytes, |mut client, mut server| {
-        let reading = thread::spawn(move || {
-            let mut chunk = vec![0; CHUNK_SIZE];
-            while server.read(&mut chunk)? > 0 {}
-            Ok(())
-        });
-        let chunk = vec![1; CHUNK_SIZE];
-        let mut remaining = bytes;
-        while remaining > 0 {
-            let length = remaining.min(CHUNK_SIZE as u64);
-            client.write_all(&chunk[..usize::try_from(length).unwrap_or(CHUNK_SIZE)])?;
-            remaining -= length;
-        }
-        drop(client);
-        reading.join().expect("the reading thread does not panic")
-    })
-}
-
-fn measure_stream(
-    messages: u64,
-    bytes: u64,
-    transfer: impl FnOnce(TcpStream, TcpStream) -> std::io::Result<()>,
-) -> Result<StreamResult> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("cannot listen on loopback")?;
-    let client = TcpStream::connect(listener.local_addr()?).context("cannot connect on loopback")?;
-    let (server, _) = listener.accept().context("cannot accept on loopback")?;
-    for end in [&client, &server] {
-        end.set_nodelay(true).context("cannot set TCP_NODELAY")?;
-    }
-    let (cpu, start) = (clock::cpu_time(), clock::now());
-    transfer(client, server).context("the stream broke")?;
-    let wall = Duration::from_nanos(clock::now() - start);
-    Ok(StreamResult { messages, bytes, wall, cpu: clock::cpu_time().saturating_sub(cpu) })
-}

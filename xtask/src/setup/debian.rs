@@ -40,10 +40,7 @@ pub(super) const VM_PROGRAMS: [DebianProgram; 4] = [
 pub(super) const BROWSER_PROGRAMS: [DebianProgram; 2] =
     [DebianProgram { name: "chromium", package: "chromium" }, DebianProgram { name: "nice", package: "coreutils" }];
 
-pub(super) const BENCH_PROGRAMS: [DebianProgram; 2] = [
-    DebianProgram { name: "tcplife", package: "libbpf-tools" },
-    DebianProgram { name: "tcpstates", package: "libbpf-tools" },
-];
+pub(super) const BENCH_PROGRAMS: [DebianProgram; 1] = [DebianProgram { name: "tcplife", package: "libbpf-tools" }];
 
 /// Describes the missing programs, or returns `None`.
 pub(super) fn missing_programs(programs: &[DebianProgram]) -> Option<String> {

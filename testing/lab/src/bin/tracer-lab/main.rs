@@ -59,11 +59,6 @@ enum Command {
         #[arg(long, default_value = "127.0.0.1")]
         address: Ipv4Addr,
     },
-    /// Exchange small messages on one loopback connection, and print the time as JSON
-    PingPong {
-        #[arg(long, default_value_t = 200_000)]
-        messages: u64,
-    },
     /// Make successful DNS look-ups on loopback, and print the time as JSON
     Lookups {
         #[arg(long, default_value_t = 100_000)]
@@ -76,11 +71,6 @@ enum Command {
     KeepAlive(KeepAliveArgs),
     /// Make gRPC calls on one connection to an application of the lab, and print the time as JSON
     Grpc(GrpcArgs),
-    /// Send data on one loopback connection at full speed, and print the time as JSON
-    Bulk {
-        #[arg(long, default_value_t = 4_000_000_000)]
-        bytes: u64,
-    },
     /// Run a Kubernetes cluster until Ctrl-C or SIGTERM, and print its kubeconfig when it is ready
     Cluster(ClusterArgs),
     /// Run the first process of a node
@@ -115,11 +105,9 @@ fn main() -> ExitCode {
         Command::Storm { connections, rate, address } => {
             traffic::run_connect_storm(connections, rate, address).and_then(|result| print_json(&result))
         }
-        Command::PingPong { messages } => traffic::exchange_messages(messages).and_then(|result| print_json(&result)),
         Command::Lookups { lookups, outside } => {
             traffic::lookups::resolve_names(lookups, outside).and_then(|result| print_json(&result))
         }
-        Command::Bulk { bytes } => traffic::send_bytes(bytes).and_then(|result| print_json(&result)),
         Command::ApiServer(args) => args.run(),
         Command::Fleet(args) => args.run(),
         Command::Cluster(args) => args.run(),

@@ -1,0 +1,211 @@
+#!/usr/bin/env -S python3 -B
+"""Measures what tracers cost the connections between two pods: cost.py PROGRAM [--released PROGRAM] [WORK...]
+
+Prints a table for each kind of work. The exit status is 1 if a figure misses its target, and 2 after an error.
+Needs root, and tcplife of the package libbpf-tools.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import math
+import os
+import signal
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from daemon import Daemon
+from lab import Lab, LabError, Pod, Tools, run, wait_until
+
+STORM_MIN_RATIO = 0.93
+PACKET_MAX_RATIO = 0.5  # The time above an empty program, divided by that of the released version.
+WORKS = {"close": "connection that is closed", "reset": "connection that is reset", "opaque": "opaque packet", "http": "packet of HTTP/1"}
+OURS, EMPTY, RELEASED, TCPLIFE = "mesh-tracer", "empty programs", "released", "tcplife"
+BPF_STATISTICS = Path("/proc/sys/kernel/bpf_stats_enabled")
+TRACEFS = Path("/sys/kernel/tracing")
+CGROUP_SKB = 8
+SAVED_CONNECTIONS = 36_000  # A little more than a container can save up of the default budget.
+
+Tracer = Callable[[], contextlib.AbstractContextManager[int]]
+
+
+@dataclass
+class Run:
+    """One run of cost.c."""
+
+    count: float
+    nanoseconds: float
+    reference: float
+
+    def relative_cost(self) -> float:
+        return self.nanoseconds / self.reference
+
+
+def describe(values: Sequence[float], digits: int) -> str:
+    """Returns the median and its 95 % interval, as two cells."""
+    low, high = find_interval(values)
+    return f"{statistics.median(values):.{digits}f} | {low:.{digits}f} .. {high:.{digits}f}"
+
+
+def find_interval(values: Sequence[float]) -> tuple[float, float]:
+    """Returns the 95 % interval of the median by the sign test, which needs six values."""
+    count, ordered = len(values), sorted(values)
+    rank = max(rank for rank in range(count // 2) if sum(math.comb(count, below) for below in range(rank + 1)) <= 0.025 * 2**count)
+    return ordered[rank], ordered[-1 - rank]
+
+
+def read_cpu_ns(pid: int) -> int:
+    return sum(int((task / "schedstat").read_text().split()[0]) for task in Path(f"/proc/{pid}/task").iterdir())
+
+
+def list_programs(pid: int) -> list[dict[str, str]]:
+    """Returns the kernel's description of each eBPF program of a process."""
+    programs = {}
+    for file in Path(f"/proc/{pid}/fdinfo").iterdir():
+        with contextlib.suppress(OSError):
+            fields = dict(line.partition(":")[::2] for line in file.read_text().splitlines())
+            if "prog_type" in fields:
+                programs[fields["prog_id"]] = fields
+    return list(programs.values())
+
+
+class Bench:
+    """Two pods without sidecars, and the tracers that take turns beside them."""
+
+    def __init__(self, lab: Lab, released: Path | None, rounds: int, seconds: float) -> None:
+        self.lab, self.program, self.released, self.rounds, self.seconds = lab, lab.program, released, rounds, seconds
+        self.server: Pod = lab.add_pod("web")
+        self.client: Pod = lab.add_pod("client")
+        # Sockets in TIME_WAIT would make each run slower than the one before.
+        run("ip", "netns", "exec", self.client.netns, "sysctl", "-qw", "net.ipv4.tcp_max_tw_buckets=0")
+
+    def work(self, work: str, seconds: float) -> Run:
+        process = self.lab.spawn(self.client, 0, self.lab.tools.folder / "cost", work, seconds, f"/run/netns/{self.server.netns}", self.server.ip)
+        output = process.communicate()[0]
+        if process.returncode:
+            raise LabError(f"the work failed: {self.lab.read_log()}")
+        return Run(*map(float, output.split()))
+
+    def daemon(self, program: Path, *flags: str) -> Tracer:
+        @contextlib.contextmanager
+        def start() -> Iterator[int]:
+            self.lab.program = program
+            daemon = Daemon(self.lab, *flags)
+            yield daemon.process.pid
+            daemon.stop()
+            for file in daemon.folder.glob("journal*"):
+                file.unlink()
+
+        return start
+
+    @contextlib.contextmanager
+    def tcplife(self) -> Iterator[int]:
+        if not (TRACEFS / "events").exists():
+            run("mount", "-t", "tracefs", "tracefs", TRACEFS)
+        with subprocess.Popen(["setpriv", "--pdeathsig=KILL", "tcplife"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+            try:
+                if not wait_until(lambda: bool(list_programs(process.pid)), 30):
+                    raise LabError("tcplife has attached nothing; try `apt-get install libbpf-tools`")
+                time.sleep(0.3)
+                yield process.pid
+            finally:
+                process.kill()
+
+    def take_turns(self, tracers: dict[str, Tracer]) -> Iterator[tuple[str, Tracer]]:
+        """Each round begins with another tracer."""
+        turns = list(tracers.items())
+        for number in range(self.rounds):
+            yield from turns[number % len(turns):] + turns[:number % len(turns)]
+
+    def measure_storm(self, work: str) -> bool:
+        """Compares the CPU time of a lasting storm beside each tracer with the storms just before and after it."""
+        tracers = {
+            OURS: self.daemon(self.program),
+            "mesh-tracer, `--pod-budget off`": self.daemon(self.program, "--pod-budget=off"),
+            EMPTY: self.daemon(self.program, "--idle-probes"),
+            **({RELEASED: self.daemon(self.released)} if self.released else {}),
+            TCPLIFE: self.tcplife,
+        }
+        ratios: dict[str, list[float]] = {name: [] for name in tracers}
+        own_times: dict[str, list[float]] = {name: [] for name in tracers}
+        bare = [self.work(work, self.seconds / 2)]
+        for name, tracer in self.take_turns(tracers):
+            with tracer() as pid:
+                made = 0.0
+                while name == OURS and made < SAVED_CONNECTIONS:
+                    made += self.work(work, 0.5).count
+                before = read_cpu_ns(pid)
+                beside = self.work(work, self.seconds)
+                own_times[name].append((read_cpu_ns(pid) - before) / beside.count / 1000)
+            time.sleep(0.3)  # The kernel detaches the probes after the process has ended.
+            bare.append(self.work(work, self.seconds / 2))
+            ratios[name].append(statistics.mean(one.relative_cost() for one in bare[-2:]) / beside.relative_cost())
+        print(f"\nA {WORKS[work]} takes {statistics.median(one.nanoseconds / one.count for one in bare) / 1000:.1f} us without a tracer.\n")
+        print("| tracer | speed of bare | 95 % interval | its own process, us | 95 % interval |\n|---|---|---|---|---|")
+        for name in tracers:
+            print(f"| {name} | {describe(ratios[name], 3)} | {describe(own_times[name], 1)} |")
+        lead = [ours / other for ours, other in zip(ratios[OURS], ratios[TCPLIFE], strict=True)]
+        print(f"| {OURS}, divided by {TCPLIFE} | {describe(lead, 3)} | | |")
+        return statistics.median(ratios[OURS]) >= STORM_MIN_RATIO and find_interval(lead)[0] > 1
+
+    def measure_packets(self, work: str) -> bool:
+        """Takes the time of the programs on packets from the kernel's statistics, minus that of empty programs."""
+        programs = {OURS: self.program, **({RELEASED: self.released} if self.released else {})}
+        tracers = {name: self.daemon(program) for name, program in programs.items()} | {EMPTY: self.daemon(self.program, "--idle-probes")}
+        times: dict[str, list[float]] = {name: [] for name in tracers}
+        self.lab.callback(BPF_STATISTICS.write_text, BPF_STATISTICS.read_text())
+        references = []
+        for name, tracer in self.take_turns(tracers):
+            with tracer() as pid:
+                BPF_STATISTICS.write_text("1")
+                one = self.work(work, self.seconds / 2)
+                BPF_STATISTICS.write_text("0")
+                total = sum(int(program["run_time_ns"]) for program in list_programs(pid) if int(program["prog_type"]) == CGROUP_SKB)
+            # A request and its answer are each seen by two sockets.
+            times[name].append(total / 4 / one.reference)
+            references.append(one.reference / one.count)
+        scale = statistics.median(references)
+        above = {name: [(own - empty) * scale for own, empty in zip(times[name], times[EMPTY], strict=True)] for name in programs}
+        print(f"\n| a later {WORKS[work]}, above an empty program | ns | 95 % interval |\n|---|---|---|")
+        for name, values in above.items():
+            print(f"| {name} | {describe(values, 0)} |")
+        if not self.released:
+            return True
+        shares = [ours / released for ours, released in zip(above[OURS], above[RELEASED], strict=True)]
+        print(f"| {OURS}, divided by {RELEASED} | {describe(shares, 2)} |")
+        return statistics.median(shares) <= PACKET_MAX_RATIO
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("program", type=Path, metavar="PROGRAM", help="a release build of mesh-tracer")
+    parser.add_argument("works", nargs="*", metavar="WORK", help=f"{', '.join(WORKS)} (default: all)")
+    parser.add_argument("--released", type=Path, metavar="PROGRAM", help="a release build of another version")
+    parser.add_argument("--pairs", type=int, default=10, help="rounds, at least 6 (default: %(default)s)")
+    parser.add_argument("--seconds", type=int, default=2, help="length of a storm (default: %(default)s)")
+    arguments = parser.parse_intermixed_args()
+    if set(arguments.works) - set(WORKS) or arguments.pairs < 6 or arguments.seconds < 1 or os.geteuid() != 0:
+        parser.error(f"needs root, 6 rounds, a second, and a WORK of {', '.join(WORKS)}")
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+    os.umask(0o022)
+    try:
+        with tempfile.TemporaryDirectory(prefix="load-tools-") as folder, Lab(arguments.program.resolve(), Tools(Path(folder)), 1) as lab:
+            lab.create_node()
+            bench = Bench(lab, arguments.released and arguments.released.resolve(), arguments.pairs, arguments.seconds)
+            missed = [work for work in arguments.works or WORKS if not (bench.measure_storm if work in ("close", "reset") else bench.measure_packets)(work)]
+    except (LabError, OSError, subprocess.TimeoutExpired) as error:
+        print("ERROR", error)
+        return 2
+    print(f"\nSHORT: {', '.join(missed)}" if missed else "\nok")
+    return 1 if missed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
