@@ -12,7 +12,7 @@ use serde_json::Value;
 use tracer_harness::processes::{Daemon, pause};
 use tracer_harness::workspace::{Profile, Workspace};
 
-use crate::cpu_time::{ProgramStatistics, read_cpu_time, read_packet_runs};
+use crate::cpu_time::{ProgramStatistics, read_cpu_time, read_packet_time};
 use crate::environment::{BenchEnvironment, FIRST_POD, read_seconds};
 use crate::report::{BenchReport, Bound, Figure};
 
@@ -98,7 +98,7 @@ fn measure_load(
     report.add(
         "load of its programs on packets",
         "% of a core",
-        share(read_packet_runs(daemon.pid())?.nanoseconds / 1e9),
+        share(read_packet_time(daemon.pid())? as f64 / 1e9),
     );
     report.add("memory of the daemon", "MB", Figure::new([daemon.rss_anon()? as f64 / 1e6]));
     let failed = if load.status < 400 { 0.0 } else { sent };
