@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 use tracer_istio::net::Ktime;
+use tracer_system::process;
 
 /// The limit of the manifests. It also applies to a daemon without a limit.
 pub(crate) const DEFAULT_LIMIT: u64 = 512 << 20;
@@ -54,6 +55,14 @@ impl MemoryPlan {
         self.limit / 2
     }
 
+    /// Returns the anonymous memory of the process, and what the probes' maps take beyond their quarter. The maps are
+    /// measured only while the process is large, because that takes a hundred system calls.
+    pub(crate) fn read_used(self) -> Option<u64> {
+        let own = process::read_rss_anon()?;
+        let maps = if own > self.max_process_memory() / 2 { process::read_map_bytes() } else { 0 };
+        Some(own + maps.saturating_sub(self.limit / 4))
+    }
+
     /// Returns the anonymous memory that the process may use. The last eighth of the limit is for its program, its page
     /// tables, and the growth between two checks.
     fn max_process_memory(self) -> u64 {
@@ -72,14 +81,19 @@ impl MemoryGovernor {
     }
 
     /// Returns whether the daemon must trim its memory now, with [`Self::flow_memory`] for the flows. `flows` is the size
-    /// of the flows, and `read_used` returns the anonymous memory of the process.
-    pub(crate) fn is_trim_due(&mut self, now: Ktime, flows: u64, read_used: impl FnOnce() -> Option<u64>) -> bool {
+    /// of the flows, and `read_used` is normally [`MemoryPlan::read_used`].
+    pub(crate) fn is_trim_due(
+        &mut self,
+        now: Ktime,
+        flows: u64,
+        read_used: impl FnOnce(MemoryPlan) -> Option<u64>,
+    ) -> bool {
         self.most_flows = self.most_flows.max(flows);
         if now.since(self.checked) < CHECK_INTERVAL {
             return false;
         }
         self.checked = now;
-        let used = read_used().unwrap_or(flows);
+        let used = read_used(self.plan).unwrap_or(flows);
         self.least_used = self.least_used.min(used);
         let step = (self.plan.limit / STEPS).max(1);
         let left = (self.plan.max_process_memory() + flows).saturating_sub(used);
@@ -106,7 +120,7 @@ mod tests {
         let mut governor = MemoryGovernor::new(MemoryPlan { limit: DEFAULT_LIMIT });
         let check = |&(second, flows, used): &(u64, u64, u64)| {
             let now = Ktime(0) + Duration::from_secs(100 + second);
-            governor.is_trim_due(now, flows * MIB, || Some(used * MIB)).then(|| governor.flow_memory() / MIB)
+            governor.is_trim_due(now, flows * MIB, |_| Some(used * MIB)).then(|| governor.flow_memory() / MIB)
         };
         checks.iter().map(check).collect()
     }

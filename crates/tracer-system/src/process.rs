@@ -1,6 +1,7 @@
 //! The memory, file descriptors and CPU time of this process, and the names of the host and its kernel.
 
 use rustix::time::{ClockId, clock_gettime};
+use std::collections::HashMap;
 use std::fs;
 use std::io;
 use std::time::Duration;
@@ -40,6 +41,20 @@ pub fn read_rss_anon() -> Option<u64> {
     Some(resident.saturating_sub(shared) * page_size)
 }
 
+/// Returns the kernel memory of this process's eBPF maps. Before Linux 6.4, each map counts as if it were full.
+pub fn read_map_bytes() -> u64 {
+    let files = fs::read_dir("/proc/self/fdinfo").into_iter().flatten().flatten();
+    // Several descriptors can refer to one map.
+    let maps: HashMap<_, _> = files.filter_map(|file| parse_map(&fs::read_to_string(file.path()).ok()?)).collect();
+    maps.values().sum()
+}
+
+/// Returns the id and the bytes of the map that a file in `fdinfo` describes.
+fn parse_map(fdinfo: &str) -> Option<(u64, u64)> {
+    let find = |key| fdinfo.lines().find_map(|line| line.strip_prefix(key)?.trim().parse().ok());
+    find("map_id:").zip(find("memlock:"))
+}
+
 /// Returns the name of the host, which is usually also the name of the Kubernetes node.
 pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
@@ -63,6 +78,12 @@ fn parse_kibibytes(status: &str, key: &str) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn counts_maps_but_no_programs() {
+        assert_eq!(parse_map("pos:\t0\nmap_type:\t1\nmemlock:\t4096\nmap_id:\t7\n"), Some((7, 4096)));
+        assert_eq!(parse_map("pos:\t0\nmemlock:\t4096\nprog_id:\t7\n"), None);
+    }
 
     #[test]
     fn reads_the_usage_of_this_process() {

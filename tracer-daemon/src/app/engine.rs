@@ -37,7 +37,7 @@ use tracer_recording::inventory::SharedInventory;
 use tracer_recording::output::OutputRecord;
 use tracer_recording::tape::{TapeInput, TapeRecorder};
 use tracer_system::clock::{self, Epoch};
-use tracer_system::{memory, process};
+use tracer_system::memory;
 use tracing::{info, warn};
 
 /// A message to the engine's thread.
@@ -267,7 +267,7 @@ impl EngineThread {
             self.answer_postponed();
         }
         let before = self.memory.flow_memory();
-        if self.memory.is_trim_due(now, self.engine.count_flow_bytes(), process::read_rss_anon) {
+        if self.memory.is_trim_due(now, self.engine.count_flow_bytes(), MemoryPlan::read_used) {
             let after = self.memory.flow_memory();
             if after < before && after <= self.engine.count_flow_bytes() {
                 warn!("short of memory: flows get only {} MiB, so some are only counted; raise the limit", after >> 20);
