@@ -1,11 +1,13 @@
 //! Tests that the flows stay within their memory, and return it after a flood. The tests count the allocated bytes.
 
 use crate::lab::{Cluster, Lab, flows};
-use crate::loads::{self, CLIENT, LOADS, PLAIN, list_inputs, open_direct};
+use crate::loads::{self, CLIENT, LOADS, PLAIN, error_answer, list_inputs, open_direct};
 use crate::wire::Sender;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
+use std::net::IpAddr;
 use tracer_engine::record::Record;
+use tracer_engine::socket::{ShedCounts, SocketEvent};
 use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_istio::net::Ktime;
 
@@ -66,6 +68,18 @@ fn play(engine: &mut Engine, lab: &mut Lab) -> Vec<Record> {
 
 fn count_ends(records: &[Record]) -> usize {
     records.iter().filter(|record| matches!(record, Record::End(_))).count()
+}
+
+/// Returns the sum of what was only counted. All of it must belong to the pod with this address.
+fn sum_shed(records: &[Record], pod: IpAddr) -> ShedCounts {
+    let mut sum = ShedCounts::default();
+    for record in records {
+        if let Record::Shed(shed) = record {
+            assert_eq!(shed.ip, pod);
+            sum += shed.counts;
+        }
+    }
+    sum
 }
 
 /// Returns how many bytes the engine holds at the peak of a load, and after the load and a trim.
@@ -148,4 +162,39 @@ fn a_pod_that_fills_its_share_leaves_room_for_another() {
     let (of_other, of_flood): (Vec<_>, Vec<_>) = flows(&records).into_iter().partition(|flow| flow.client.ip == other);
     assert!(of_other.len() == 10 && of_other.iter().all(|flow| flow.events_lost == 0), "{of_other:#?}");
     assert!((200..500).contains(&of_flood.len()), "{}", of_flood.len());
+    assert_eq!(of_flood.len() as u64 + sum_shed(&records, lab.app_process(PLAIN).ip).connects, 2000);
+}
+
+#[test]
+fn the_failures_of_evicted_flows_are_counted_for_their_pod() {
+    let mut lab = loads::lab();
+    let mut engine = start_engine(&lab.cluster, 256 * MIB);
+    let all: Vec<_> = (0..3000).map(|_| open_direct(&mut lab, PLAIN, 80)).collect();
+    play(&mut engine, &mut lab);
+    engine.handle(Input::Trim { flow_memory: MIB }, &mut drop);
+    let at = lab.wire.now;
+    lab.wire.events.extend(all.iter().map(|connection| SocketEvent {
+        at,
+        socket: connection.client,
+        change: error_answer(),
+    }));
+    let records = play(&mut engine, &mut lab);
+    let failures =
+        records.iter().filter_map(|record| if let Record::Failure(own) = record { own.failure.as_ref() } else { None });
+    let reported: u64 = failures.map(|failure| failure.count).sum();
+    let counted = sum_shed(&records, lab.app_process(PLAIN).ip).error_answers;
+    assert!(reported > 1000 && reported + counted == 3000, "{reported} reported, {counted} counted");
+}
+
+#[test]
+fn sockets_whose_close_was_lost_do_not_fill_the_memory() {
+    let mut lab = loads::lab();
+    let mut engine = start_engine(&lab.cluster, MIB);
+    for _ in 0..100 {
+        for _ in 0..100 {
+            open_direct(&mut lab, PLAIN, 80);
+        }
+        assert_eq!(flows(&play(&mut engine, &mut lab)).len(), 100);
+        assert!(engine.count_flow_bytes() < MIB);
+    }
 }
