@@ -77,6 +77,8 @@ pub(super) struct EngineThread {
     catch_up: Arc<Notify>,
     /// Whether the engine waits for `CaughtUp`.
     is_catching_up: bool,
+    /// When the next batch of events is expected. It advances the time, so the thread asks for no events before it.
+    next_batch: Ktime,
     postponed: Vec<PostponedQuestion>,
     memory: MemoryGovernor,
 }
@@ -97,6 +99,9 @@ const MAX_WAIT_FOR_FACTS: Duration = Duration::from_secs(3);
 /// The time that an event usually needs to get from the kernel to the engine's thread. After a deadline has passed, the
 /// thread waits this long before it acts, so that the events from before the deadline can arrive.
 const EVENT_DELAY: Duration = Duration::from_millis(20);
+/// While events keep coming, the engine gets them once in this period. After each sleep, the CPU's caches have lost the
+/// facts and the tables, so an event in a large batch costs much less than one in a small batch.
+pub(super) const BATCH_PERIOD: Duration = Duration::from_millis(100);
 /// The longest time that the thread sleeps. It must wake up regularly, because `/livez` fails if the engine is inactive
 /// for ten seconds.
 const IDLE: Duration = Duration::from_secs(1);
@@ -112,7 +117,18 @@ impl EngineThread {
     ) -> Self {
         info!("staying within {} MiB of memory", plan.limit >> 20);
         let (latest, memory) = (clock::ktime(), MemoryGovernor::new(plan));
-        Self { engine, scope, tape, sinks, latest, catch_up, is_catching_up: false, postponed: Vec::new(), memory }
+        Self {
+            engine,
+            scope,
+            tape,
+            sinks,
+            latest,
+            catch_up,
+            is_catching_up: false,
+            next_batch: latest,
+            postponed: Vec::new(),
+            memory,
+        }
     }
 
     /// Starts the thread, which runs until all senders are dropped. Must be called within a tokio runtime, whose timer
@@ -142,9 +158,12 @@ impl EngineThread {
         [self.engine.next_tick(), self.sinks.next_tick()].into_iter().flatten().min()
     }
 
+    fn next_catch_up(&self) -> Option<Ktime> {
+        self.next_tick().filter(|_| !self.is_catching_up).map(|due| due.max(self.next_batch) + EVENT_DELAY)
+    }
+
     fn time_until_tick(&self, now: Ktime) -> Duration {
-        let due = self.next_tick().filter(|_| !self.is_catching_up);
-        due.map_or(IDLE, |due| (due + EVENT_DELAY).since(now).min(IDLE))
+        self.next_catch_up().map_or(IDLE, |due| due.since(now).min(IDLE))
     }
 
     fn handle_message(&mut self, message: EngineMessage) {
@@ -163,6 +182,7 @@ impl EngineThread {
                 // Advance the engine's time only to the last event, not to the current time. Newer events may still be
                 // in the queue, and a deadline must not expire before the engine has seen the events that precede it.
                 self.tick_if_due(last);
+                self.next_batch = clock::ktime() + BATCH_PERIOD;
             }
             EngineMessage::CaughtUp(at) => {
                 self.is_catching_up = false;
@@ -251,7 +271,7 @@ impl EngineThread {
     fn handle_timeout(&mut self) {
         self.sync_wall_clock();
         let now = clock::ktime();
-        if !self.is_catching_up && self.next_tick().is_some_and(|due| due + EVENT_DELAY <= now) {
+        if self.next_catch_up().is_some_and(|due| due <= now) {
             self.is_catching_up = true;
             self.catch_up.notify_one();
         }

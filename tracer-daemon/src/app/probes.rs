@@ -1,13 +1,14 @@
 //! The connection between the daemon and its probes. It forwards the probes' events to the engine.
 
-use super::engine::EngineMessage;
+use super::engine::{BATCH_PERIOD, EngineMessage};
 use super::status::DaemonStatus;
 use crate::lifecycle::StopSignal;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::Sender;
-use tokio::time::{Interval, MissedTickBehavior};
+use tokio::time::{Interval, MissedTickBehavior, sleep};
 use tracer_engine::socket::{ConntrackFull, KernelEvent};
 use tracer_probes::{ConntrackWatch, ProbeError, Probes};
 use tracer_system::clock;
@@ -26,6 +27,8 @@ pub(super) struct ProbeForwarder {
     lost: u64,
     /// Whether events arrived since the event counts were last read.
     is_busy: bool,
+    /// The messages whose events are read, and wait for the end of `BATCH_PERIOD`.
+    held: Vec<Vec<KernelEvent>>,
 }
 
 /// The interval at which the probes' counts of emitted and lost events are read. The engine must know of lost events
@@ -56,6 +59,8 @@ const SWEEP_AFTER_LOSS: Duration = Duration::from_secs(1);
 /// The largest number of events in one message to the engine. It limits the memory of the engine's queue. It also keeps a
 /// message below the size for which malloc maps fresh pages (`tracer_system::memory::tune_malloc`).
 const MESSAGE_EVENTS: usize = (120 << 10) / size_of::<KernelEvent>();
+/// The number of messages at which the engine gets them before the end of `BATCH_PERIOD`.
+const MAX_HELD: usize = 12;
 
 impl ProbeForwarder {
     pub(super) fn new(
@@ -65,7 +70,7 @@ impl ProbeForwarder {
         status: Arc<DaemonStatus>,
         catch_up: Arc<Notify>,
     ) -> Self {
-        Self { probes, conntrack, engine, status, catch_up, lost: 0, is_busy: true }
+        Self { probes, conntrack, engine, status, catch_up, lost: 0, is_busy: true, held: Vec::new() }
     }
 
     /// Runs until `stop` is set. Then it detaches the probes, and sends the events that are left in the ring buffer.
@@ -76,6 +81,7 @@ impl ProbeForwarder {
         let mut sweep = new_interval(SWEEP_INTERVAL);
         let mut is_sweep_soon = false;
         let mut events = Vec::new();
+        let (mut period, mut is_holding) = (pin!(sleep(BATCH_PERIOD)), false);
         loop {
             tokio::select! {
                 () = stop.wait() => break,
@@ -102,7 +108,17 @@ impl ProbeForwarder {
                         self.is_busy = true;
                         counts.reset_after(COUNTS_INTERVAL);
                     }
-                    self.forward(&mut events).await;
+                    self.hold(&mut events);
+                    if !is_holding || self.held.len() >= MAX_HELD {
+                        self.send_held().await;
+                        is_holding = true;
+                        period.set(sleep(BATCH_PERIOD));
+                    }
+                }
+                () = &mut period, if is_holding => {
+                    is_holding = !self.held.is_empty();
+                    self.send_held().await;
+                    period.set(sleep(BATCH_PERIOD));
                 }
             }
         }
@@ -176,15 +192,31 @@ impl ProbeForwarder {
         self.forward(&mut all).await;
     }
 
-    /// Sends the events, and leaves `events` empty.
     async fn forward(&mut self, events: &mut Vec<KernelEvent>) {
+        self.hold(events);
+        self.send_held().await;
+    }
+
+    /// Moves the events to `held`.
+    fn hold(&mut self, events: &mut Vec<KernelEvent>) {
         // The engine gets the full table before the drop, so that its first verdict has the cause.
         if let Some((position, at, size)) = self.conntrack.check_after_drop(events) {
             events.insert(position, KernelEvent::ConntrackFull(ConntrackFull { at, size }));
         }
         let mut events = events.drain(..);
-        while events.len() > 0 {
-            let message = EngineMessage::Events(events.by_ref().take(MESSAGE_EVENTS).collect());
+        loop {
+            if let Some(last) = self.held.last_mut() {
+                last.extend(events.by_ref().take(MESSAGE_EVENTS - last.len()));
+            }
+            if events.len() == 0 {
+                return;
+            }
+            self.held.push(Vec::with_capacity(MESSAGE_EVENTS));
+        }
+    }
+
+    async fn send_held(&mut self) {
+        for message in self.held.drain(..).map(EngineMessage::Events) {
             // The engine normally runs until this task has ended, so an error means that the engine's thread panicked.
             if self.engine.send(message).await.is_err() {
                 return warn!("the engine has stopped");
@@ -201,6 +233,8 @@ impl ProbeForwarder {
         let lost = counts.lost();
         let has_lost = lost > self.lost;
         if has_lost {
+            // The loss must also count for the flows that begin in the held events.
+            self.send_held().await;
             let count = lost - self.lost;
             self.lost = lost;
             warn!("lost {count} kernel events; some flows may be missing or undetermined");

@@ -3,6 +3,7 @@
 //! fails.
 
 use super::leg::{Leg, LegSocket};
+use super::sharded_map::KeyedHasher;
 use crate::socket::{DroppedSegment, Segment};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, HashMap, VecDeque};
@@ -42,7 +43,7 @@ enum DropKey {
 
 #[derive(Debug, Default)]
 pub(super) struct DropTable {
-    drops: HashMap<DropKey, ConnectionDrops>,
+    drops: HashMap<DropKey, ConnectionDrops, KeyedHasher>,
     /// The keys of `drops` by age.
     order: VecDeque<(Ktime, DropKey)>,
     /// Dropped SYNs, as the client's initial sequence number, by deadline and serial number. If no socket on this
@@ -104,19 +105,19 @@ impl DropTable {
         self.drops.is_empty()
     }
 
-    /// Returns the drops that belong to `leg`.
-    pub(super) fn of_leg<'a>(&'a self, leg: &Leg) -> impl Iterator<Item = &'a ConnectionDrops> + use<'a> {
-        let handshake = leg.client_isn().map(DropKey::Handshake).and_then(|key| self.drops.get(&key));
+    /// Calls `visit` with the drops that belong to `leg`. Most nodes always have some drops, so this runs for every leg.
+    pub(super) fn visit_leg<'a>(&'a self, leg: &Leg, mut visit: impl FnMut(&'a ConnectionDrops)) {
         // An unrelated connection can have the same 32-bit sequence number, so one of the addresses must match too.
-        let handshake = handshake.filter(|drops| sockets(leg).any(|socket| shares_address(drops, socket)));
-        let by_cookie = sockets(leg).map(|socket| DropKey::Socket(socket.socket.cookie));
-        let by_endpoints = sockets(leg).map(|socket| endpoints_key(socket.socket.local, socket.socket.remote));
-        let mut keys: SmallVec<[DropKey; 4]> = by_cookie.chain(by_endpoints).collect();
-        // Without NAT, both sockets of a connection have the same two endpoints, and therefore the same key.
-        keys.dedup();
-        let other: SmallVec<[&ConnectionDrops; 2]> =
-            keys.iter().filter_map(|key| self.drops.get(key)).filter(|drops| drops.first >= leg.started_at()).collect();
-        handshake.into_iter().chain(other)
+        if let Some(drops) = leg.client_isn().and_then(|client_isn| self.of_handshake(client_isn))
+            && sockets(leg).any(|socket| shares_address(drops, socket))
+        {
+            visit(drops);
+        }
+        visit_later_keys(leg, |key| {
+            if let Some(drops) = self.drops.get(&key).filter(|drops| drops.first >= leg.started_at()) {
+                visit(drops);
+            }
+        });
     }
 
     /// Removes the drops of a leg whose flow has its verdict.
@@ -130,11 +131,10 @@ impl DropTable {
         if self.drops.is_empty() {
             return;
         }
-        for key in leg.client_isn().map(DropKey::Handshake).into_iter().chain(sockets(leg).flat_map(|socket| {
-            [DropKey::Socket(socket.socket.cookie), endpoints_key(socket.socket.local, socket.socket.remote)]
-        })) {
-            self.drops.remove(&key);
+        if let Some(client_isn) = leg.client_isn() {
+            self.drops.remove(&DropKey::Handshake(client_isn));
         }
+        visit_later_keys(leg, |key| drop(self.drops.remove(&key)));
     }
 
     fn add_finished(&mut self, client_isn: u32, ended: Ktime) {
@@ -180,6 +180,19 @@ impl DropTable {
             }
         }
     }
+}
+
+/// Calls `visit` with the keys of a leg's segments after the handshake.
+fn visit_later_keys(leg: &Leg, mut visit: impl FnMut(DropKey)) {
+    sockets(leg).for_each(|own| visit(DropKey::Socket(own.socket.cookie)));
+    let mut last = None;
+    sockets(leg).for_each(|own| {
+        let key = endpoints_key(own.socket.local, own.socket.remote);
+        // Without NAT, both sockets of a connection have the same two endpoints, and therefore the same key.
+        if last.replace(key) != Some(key) {
+            visit(key);
+        }
+    });
 }
 
 fn sockets(leg: &Leg) -> impl Iterator<Item = &LegSocket> {

@@ -340,7 +340,9 @@ impl<'a> FlowView<'a> {
             shed: &table.shed,
         };
         if !table.drops.is_empty() {
-            view.dropped = view.legs().flat_map(|leg| table.drops.of_leg(leg).map(move |drops| (leg, drops))).collect();
+            let mut dropped = SmallVec::new();
+            view.legs().for_each(|leg| table.drops.visit_leg(leg, |drops| dropped.push((leg, drops))));
+            view.dropped = dropped;
         }
         view
     }

@@ -96,11 +96,21 @@ impl BuildHasher for KeyedHasher {
 
 impl Hasher for KeyedHasher {
     fn write(&mut self, bytes: &[u8]) {
-        bytes.iter().for_each(|byte| self.write_u32((*byte).into()));
+        for chunk in bytes.chunks(8) {
+            self.write_u64(chunk.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)));
+        }
     }
 
     fn write_u32(&mut self, number: u32) {
-        let product = u128::from(self.state ^ u64::from(number)) * u128::from(self.factor);
+        self.write_u64(number.into());
+    }
+
+    fn write_usize(&mut self, number: usize) {
+        self.write_u64(number as u64);
+    }
+
+    fn write_u64(&mut self, number: u64) {
+        let product = u128::from(self.state ^ number) * u128::from(self.factor);
         self.state = product as u64 ^ (product >> 64) as u64;
     }
 
