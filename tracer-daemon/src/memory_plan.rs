@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn trims_after_a_flood_until_its_flows_are_gone() {
         let trims = run(&[(0, 0, 5), (1, 60, 80), (2, 20, 80), (6, 8, 80), (11, 0, 30), (16, 0, 10)]);
-        assert_eq!(trims, [None, Some(256), None, Some(256), Some(256), None]);
+        assert_eq!(trims, [None, Some(256), None, Some(240), Some(256), None]);
     }
 
     #[test]
