@@ -10,6 +10,7 @@
 mod answers;
 mod cluster;
 mod engine;
+mod lag;
 mod probes;
 mod scope;
 mod status;
@@ -24,6 +25,7 @@ use crate::sink::metrics::{self, MetricsOptions};
 use crate::sink::otlp::{self, ExportCounts, ExportTasks};
 use cluster::{ClusterForwarder, ConnectResult, FactDemands, FileFactsForwarder, ToCluster, event_queue};
 use engine::{EngineMessage, EngineThread, RecordSinks};
+use lag::LagWatch;
 use probes::ProbeForwarder;
 use scope::ScopeUpdater;
 use status::DaemonStatus;
@@ -219,6 +221,7 @@ impl Daemon {
         let tape = tape.map(|file| TapeRecorder::start(file, &header)).transpose();
         let (tape, tape_thread) = tape.map_err(CommandError::unavailable)?.unzip();
         scope.attach(probes.take_scope());
+        let lag = LagWatch::new(probes.take_lag_limit());
         status.set_hooks(probes.hooks(), probes.missing_fields());
         // Set the event counts now. The `ProbeForwarder` updates them regularly, but `mesh-tracer status` may ask for
         // them before the first update.
@@ -253,7 +256,7 @@ impl Daemon {
         if let Some(exporter) = exporter {
             sinks.export_to(exporter);
         }
-        let engine = EngineThread::new(engine, scope, tape, sinks, Arc::clone(&catch_up), memory)
+        let engine = EngineThread::new(engine, scope, tape, sinks, Arc::clone(&catch_up), memory, lag)
             .start(messages)
             .map_err(CommandError::unavailable)?;
         let engine_ended =

@@ -27,6 +27,11 @@ static POD_BUDGET: Global<u32> = Global::new(0);
 #[unsafe(no_mangle)]
 static BACKLOG_STEP: Global<u32> = Global::new(0);
 
+/// The limit while the daemon is seconds behind, or 0. The daemon sets it, because the ring's backlog does not show how
+/// fast the daemon reads.
+#[map]
+static LAG_LIMIT: Array<u32> = Array::with_max_entries(1, 0);
+
 const UNLIMITED: u32 = u32::MAX;
 /// The connections, and as many failures, that a container gets each second whatever the backlog.
 const LEAST: u32 = 10;
@@ -43,9 +48,15 @@ const MAX_PEERS: u32 = 20;
 const MARKER_PERIOD_NS: u64 = 100_000_000;
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// Returns the events a second that one container gets with the ring's current backlog.
+/// Returns the events a second that one container gets with the daemon's current backlog.
 #[inline(always)]
 fn backlog_limit() -> u32 {
+    let for_ring = ring_limit();
+    LAG_LIMIT.get(0).filter(|limit| **limit != 0).map_or(for_ring, |limit| for_ring.min(*limit))
+}
+
+#[inline(always)]
+fn ring_limit() -> u32 {
     let (backlog, step) = (ring::backlog(), u64::from(BACKLOG_STEP.load()));
     match () {
         () if backlog < 8 * step => UNLIMITED,
@@ -58,7 +69,7 @@ fn backlog_limit() -> u32 {
 /// Returns whether the rest of the ring is kept for events that cannot wait.
 #[inline(always)]
 pub fn is_ring_tight() -> bool {
-    backlog_limit() <= DEFERRING
+    ring_limit() <= DEFERRING
 }
 
 #[inline(always)]

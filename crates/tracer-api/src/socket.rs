@@ -137,6 +137,9 @@ pub struct Status {
     pub hooks: Vec<Hook>,
     /// The counts of each kind of kernel events.
     pub events: Vec<EventCount>,
+    /// The age of the kernel events that the daemon handles now. Absent while it is less than two seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub behind_seconds: Option<u64>,
     /// Sockets that the probes do not track, because the socket maps were full.
     pub untracked_sockets: u64,
     /// Socket events that were reported late: the kernel skipped the probe that normally reports them, and another

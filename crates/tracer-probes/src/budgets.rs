@@ -4,7 +4,7 @@ use std::collections::HashMap as StdHashMap;
 use std::time::Duration;
 
 use aya::Pod;
-use aya::maps::{HashMap, MapData};
+use aya::maps::{Array, HashMap, MapData, MapError};
 use tracer_common::budget::{Budget, OwnerKey, SAVED_SECONDS, shed};
 use tracer_engine::socket::{ShedCounts, ShedEvent};
 use tracer_istio::net::{CgroupId, Ktime, NetNs};
@@ -28,6 +28,33 @@ pub(super) type BudgetMap = HashMap<MapData, BudgetKey, BudgetValue>;
 
 /// The budget of a container that has used none for this long is removed. By then it has saved up as much as a new one.
 const IDLE: Duration = Duration::from_mins(1);
+
+/// From which lag on a container gets how many connections a second, and as many failures.
+const LAG_LIMITS: [(Duration, u32); 2] = [(Duration::from_secs(10), 10), (Duration::from_secs(2), 50)];
+
+/// Lowers the budgets while the daemon is behind the kernel.
+pub struct LagLimit {
+    map: Array<MapData, u32>,
+    current: u32,
+}
+
+impl LagLimit {
+    pub(super) fn new(map: Array<MapData, u32>) -> Self {
+        Self { map, current: 0 }
+    }
+
+    /// `lag` is the age of the events that the daemon handles now.
+    pub fn set_lag(&mut self, lag: Duration) -> Result<(), MapError> {
+        let limit = LAG_LIMITS.iter().find(|(from, _)| lag >= *from).map_or(0, |(_, limit)| *limit);
+        if limit == std::mem::replace(&mut self.current, limit) { Ok(()) } else { self.map.set(0, limit, 0) }
+    }
+}
+
+impl std::fmt::Debug for LagLimit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LagLimit").field("current", &self.current).finish_non_exhaustive()
+    }
+}
 
 pub(super) struct BudgetReader {
     map: BudgetMap,

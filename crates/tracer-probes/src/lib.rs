@@ -33,6 +33,7 @@ use tracer_system::clock;
 use tracer_system::memory;
 
 use budgets::BudgetReader;
+pub use budgets::LagLimit;
 pub use cgroup_mount::{BlindMount, ExpectedPods, MountCoverage};
 use cgroups::CgroupOwners;
 pub use conntrack::ConntrackWatch;
@@ -90,6 +91,7 @@ pub struct Probes {
     drops: DropCounter,
     dns: DnsReader,
     budgets: BudgetReader,
+    lag_limit: Option<LagLimit>,
     /// Value of `EventRing::dropped_segments` when the drops were last counted.
     dropped_segments: u64,
     reasons: DropReasons,
@@ -169,7 +171,7 @@ impl Probes {
         let started = clock::ktime();
         let probes = {
             let layout = loader::read_kernel_layout()?;
-            let LoadedProbes { hooks, maps, drops, dns, budgets, scope, open_sockets } =
+            let LoadedProbes { hooks, maps, drops, dns, budgets, lag_limit, scope, open_sockets } =
                 HookSet::load(config, &layout)?;
             let decoder = Decoder { reasons: layout.reasons.clone(), ..Decoder::default() };
             Self {
@@ -179,6 +181,7 @@ impl Probes {
                 drops: DropCounter::new(drops),
                 dns: DnsReader::new(dns),
                 budgets: BudgetReader::new(budgets),
+                lag_limit: Some(lag_limit),
                 dropped_segments: 0,
                 reasons: layout.reasons,
                 scope: Some(scope),
@@ -237,6 +240,11 @@ impl Probes {
     /// Takes the handle that changes which addresses and cgroups are traced. Returns `None` after the first call.
     pub fn take_scope(&mut self) -> Option<TraceScope> {
         self.scope.take()
+    }
+
+    /// Takes the handle that lowers the budgets. Returns `None` after the first call.
+    pub fn take_lag_limit(&mut self) -> Option<LagLimit> {
+        self.lag_limit.take()
     }
 
     /// Appends events for the sockets that were open before the probes were attached, listeners first. Does nothing

@@ -16,7 +16,7 @@ use aya_log::EbpfLogger;
 use tracer_common::{ABSENT, KERNEL_FIELDS, KernelField, NO_SOCKET_ARRAY};
 
 use super::btf::KernelTypes;
-use super::budgets::BudgetMap;
+use super::budgets::{BudgetMap, LagLimit};
 use super::dns::{self, DnsMaps};
 use super::drops::{DropMaps, DropReasons};
 use super::hooks::{self, AttachPoint, HOOKS, Hook};
@@ -86,6 +86,7 @@ pub(super) struct LoadedProbes {
     pub drops: DropMaps,
     pub dns: DnsMaps,
     pub budgets: BudgetMap,
+    pub lag_limit: LagLimit,
     pub scope: TraceScope,
     /// Output of the iterator over open sockets, if it could be attached.
     pub open_sockets: Option<File>,
@@ -172,6 +173,7 @@ impl HookSet {
         let dns = take_dns_maps(&mut object)?;
         let mut active: Array<MapData, u32> = take_map(&mut object, "ACTIVE")?;
         let budgets = take_map(&mut object, "BUDGETS")?;
+        let lag_limit = LagLimit::new(take_map(&mut object, "LAG_LIMIT")?);
         let cgroup = if !config.first_bytes {
             Err(HookState::Off)
         } else if requirements::can_attach_to_cgroups() {
@@ -224,6 +226,7 @@ impl HookSet {
             drops,
             dns,
             budgets,
+            lag_limit,
             scope,
             open_sockets,
         })

@@ -95,11 +95,7 @@ fn measure_load(
     let rate = Bound::AtLeast(0.99 * f64::from(RATE));
     report.add_with_bound(format!("{name}: rate"), "requests/s", Figure::new([sent / wall]), rate);
     report.add_with_bound("load of the daemon", "% of a core", share(cpu), Bound::AtMost(10.0));
-    report.add(
-        "load of its programs on packets",
-        "% of a core",
-        share(read_packet_time(daemon.pid())? as f64 / 1e9),
-    );
+    report.add("load of its programs on packets", "% of a core", share(read_packet_time(daemon.pid())? as f64 / 1e9));
     report.add("memory of the daemon", "MB", Figure::new([daemon.rss_anon()? as f64 / 1e6]));
     let failed = if load.status < 400 { 0.0 } else { sent };
     let error = Figure::new([(count_gateway_failures(&daemon)? - failed).abs()]);

@@ -103,6 +103,7 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
         cgroup_problem,
         hooks,
         events,
+        behind_seconds,
         untracked_sockets,
         late_events,
         limited_drop_events,
@@ -124,6 +125,9 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
     match waiting_for.as_slice() {
         [] if *ready => writeln!(out, "ready    yes")?,
         waiting => writeln!(out, "ready    no: waiting for {}", waiting.join(", "))?,
+    }
+    if let Some(seconds) = behind_seconds {
+        writeln!(out, "behind   {} behind the kernel; {}", format_age(*seconds), GapKind::EventsLost.remedy())?;
     }
     if let Some(problem) = cgroup_problem {
         writeln!(out, "cgroup   {problem}; {}", GapKind::Cgroup.remedy())?;

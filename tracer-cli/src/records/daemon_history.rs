@@ -135,6 +135,13 @@ pub(super) fn check_state(status: &Status, since: Timestamp) -> Vec<(bool, Gap)>
             add(last_missed.is_none_or(|time| time >= since), GapKind::HookOff, says);
         }
     }
+    if let Some(lag) = status.behind_seconds.map(format_age) {
+        add(
+            true,
+            GapKind::EventsLost,
+            format!("the daemon is {lag} behind the kernel, and lacks the calls since then"),
+        );
+    }
     if status.untracked_sockets > 0 {
         let text = "sockets were not tracked since the daemon started, because the socket table was full";
         add(true, GapKind::SocketsUntracked, format!("{} {text}", status.untracked_sockets));

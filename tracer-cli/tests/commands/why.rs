@@ -533,6 +533,7 @@ fn lists_the_limitations_of_a_daemon() {
     for (key, value, words) in [
         ("ready", json!(false), "not-ready"),
         ("failures_since", Value::Null, "later-requests"),
+        ("behind_seconds", json!(9), "events-lost the daemon is 9s behind the kernel"),
         ("untracked_sockets", json!(4), "sockets-untracked 4 sockets"),
         ("hooks", hook(false, 0), "hook-off hook kfree_skb is off: no BTF"),
         ("hooks", hook(true, 2), "hook-off the kernel skipped hook kfree_skb 2 times"),

@@ -3,6 +3,7 @@
 
 use super::answers;
 use super::cluster::ToCluster;
+use super::lag::{LagWatch, find_progress};
 use super::scope::ScopeUpdater;
 use super::status::DaemonStatus;
 use crate::lifecycle::ReadinessBlock;
@@ -81,6 +82,7 @@ pub(super) struct EngineThread {
     next_batch: Ktime,
     postponed: Vec<PostponedQuestion>,
     memory: MemoryGovernor,
+    lag: LagWatch,
 }
 
 /// A question that arrived on the daemon's socket and needs facts on demand. It waits here until these facts are read.
@@ -114,6 +116,7 @@ impl EngineThread {
         sinks: RecordSinks,
         catch_up: Arc<Notify>,
         plan: MemoryPlan,
+        lag: LagWatch,
     ) -> Self {
         info!("staying within {} MiB of memory", plan.limit >> 20);
         let (latest, memory) = (clock::ktime(), MemoryGovernor::new(plan));
@@ -128,6 +131,7 @@ impl EngineThread {
             next_batch: latest,
             postponed: Vec::new(),
             memory,
+            lag,
         }
     }
 
@@ -172,6 +176,9 @@ impl EngineThread {
             EngineMessage::Events(events) => {
                 let last = events.iter().map(KernelEvent::at).max().unwrap_or_default();
                 self.latest = self.latest.max(last);
+                if let Some(reached) = find_progress(&events) {
+                    self.lag.note(reached, clock::ktime(), &self.sinks.status);
+                }
                 for event in events {
                     if self.scope.is_of_other_node(&self.engine, &event) {
                         continue;
@@ -186,6 +193,7 @@ impl EngineThread {
             }
             EngineMessage::CaughtUp(at) => {
                 self.is_catching_up = false;
+                self.lag.note(at, clock::ktime(), &self.sinks.status);
                 self.tick_if_due(Ktime(at.0.saturating_sub(EVENT_DELAY.as_nanos() as u64)));
             }
             EngineMessage::Facts { changes, block } => {
@@ -276,6 +284,7 @@ impl EngineThread {
             self.catch_up.notify_one();
         }
         // No input waits, so the engine is up to date.
+        self.lag.note(now, now, &self.sinks.status);
         self.sinks.report_progress(now);
         self.finish_step(now);
     }

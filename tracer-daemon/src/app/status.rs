@@ -46,6 +46,8 @@ pub(super) struct DaemonStatus {
     records: AtomicU64,
     /// The last time that the engine was active, as `Ktime`.
     engine_active: AtomicU64,
+    /// The kernel time up to which the engine has had the events, while that is seconds ago. Otherwise 0.
+    behind: AtomicU64,
     state: Mutex<StatusData>,
     /// How much the API server has sent for each kind, and when it last sent something. Empty if the facts come from
     /// files.
@@ -113,6 +115,7 @@ impl DaemonStatus {
             export,
             records: AtomicU64::new(0),
             engine_active: AtomicU64::new(clock::ktime().0),
+            behind: AtomicU64::new(0),
             state: Mutex::default(),
             activity: OnceLock::new(),
             facts_files: OnceLock::new(),
@@ -129,6 +132,10 @@ impl DaemonStatus {
 
     pub(super) fn set_engine_active(&self, now: Ktime) {
         self.engine_active.store(now.0, Relaxed);
+    }
+
+    pub(super) fn set_behind(&self, reached: Option<Ktime>) {
+        self.behind.store(reached.unwrap_or_default().0, Relaxed);
     }
 
     pub(super) fn is_engine_active(&self) -> bool {
@@ -360,6 +367,9 @@ impl DaemonStatus {
             cgroup_problem: self.with_state(|state| state.cgroup_problem.as_ref().map(|(problem, _)| problem.clone())),
             hooks,
             events,
+            behind_seconds: Some(Ktime(self.behind.load(Relaxed)))
+                .filter(|reached| reached.0 != 0)
+                .map(|reached| clock::ktime().since(reached).as_secs()),
             untracked_sockets: untracked,
             late_events: late,
             limited_drop_events: limited_drops,

@@ -90,6 +90,7 @@ fn status() -> Status {
         waiting_for: Vec::new(),
         hooks: Vec::new(),
         events: Vec::new(),
+        behind_seconds: None,
         untracked_sockets: 0,
         shed: Vec::new(),
         late_events: 0,

@@ -2,6 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
+use std::time::Duration;
 
 use tracer_engine::socket::{KernelEvent, ShedCounts, SocketChange, SocketEvent};
 use tracer_probes::ProbeConfig;
@@ -181,6 +182,21 @@ async fn a_backlog_sheds_the_busy_container_before_anything_is_lost() {
     assert!(counted.connects > 0 && described + counted.connects == 5000, "{described} {counted:?}");
     assert_eq!(trace.events.len() as u64, 8 * described);
     assert_eq!(errors(&trace.events_elsewhere).len(), 10);
+}
+
+#[tokio::test]
+async fn a_daemon_that_is_seconds_behind_lowers_the_budgets_until_it_has_caught_up() {
+    let (busy, mut trace) = trace_with(46, ProbeConfig::default());
+    let mut limit = trace.probes.take_lag_limit().expect("a handle");
+    let mut describe = |lag| {
+        limit.set_lag(Duration::from_secs(lag)).expect("a map");
+        call(&busy, (46, 1), 500, OK);
+        trace.events.clear();
+        trace.drain();
+        count(&trace.events, is_connect)
+    };
+    let (behind, caught_up) = (describe(10), describe(1));
+    assert!((10..500).contains(&behind) && caught_up == 500, "{behind} {caught_up}");
 }
 
 #[tokio::test]
