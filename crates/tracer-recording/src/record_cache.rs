@@ -238,7 +238,9 @@ impl<'l> LineCursor<'l> {
     /// Reads a value. Appends the text before it to `to`, and then the texts `by` in its place.
     fn replace<T>(&mut self, to: &mut Vec<u8>, by: &[&[u8]], read: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
         self.copy(to);
-        by.iter().for_each(|text| to.extend_from_slice(text));
+        for text in by {
+            to.extend_from_slice(text);
+        }
         let value = read(self)?;
         self.uncopied = self.rest;
         Some(value)

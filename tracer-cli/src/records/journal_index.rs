@@ -96,7 +96,9 @@ impl JournalIndex {
         if let Some(file) = index.files.iter().find(|file| !index.has_record && file.has_text()) {
             return Err(no_record_error(file.path.display()));
         }
-        state.into_iter().for_each(|line| index.state.add_line(&SourceLine::new(line), TimeRange::ALL));
+        for line in state {
+            index.state.add_line(&SourceLine::new(line), TimeRange::ALL);
+        }
         Ok(index)
     }
 

@@ -12,10 +12,13 @@ use tracer_recording::aggregate::LONGEST_DELAY;
 /// The number of outages that are kept apart. Further ones are joined with one of the same node and cause.
 const MAX_OUTAGES: usize = 100_000;
 
+/// The beginning, the end and the number of lost records.
+type OutageSpan = (Timestamp, Timestamp, u64);
+
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outages {
-    /// The beginning, the end and the number of lost records of each outage. A failure journal repeats some of them.
-    known: BTreeMap<(Name, OutageCause), BTreeSet<(Timestamp, Timestamp, u64)>>,
+    /// A failure journal repeats some of the outages.
+    known: BTreeMap<(Name, OutageCause), BTreeSet<OutageSpan>>,
     len: usize,
     /// The nodes with a folded record.
     folding_nodes: BTreeSet<Name>,

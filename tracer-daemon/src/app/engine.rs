@@ -542,7 +542,9 @@ impl RecordSinks {
         // The hub comes first: `RecordHub::search` relies on a journal that is never ahead of the hub.
         let stored = self.hub.publish(&self.batch);
         if let Some(journal) = &mut self.journal {
-            stored.iter().for_each(|record| journal.push(record));
+            for record in &stored {
+                journal.push(record);
+            }
         }
         if let Some(exporter) = &mut self.exporter {
             self.batch.iter().for_each(|record| exporter.push(record));

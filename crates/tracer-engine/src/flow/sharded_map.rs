@@ -25,12 +25,11 @@ impl<K: Eq + Hash, V, S: BuildHasher> ShardedMap<K, V, S> {
         let Self { hasher, shards, len } = self;
         let hash = hasher.hash_one(&key);
         let shard = &mut shards[shard_index(hash)];
-        match shard.find_mut(hash, |(known, _)| *known == key) {
-            Some((_, known)) => *known = value,
-            None => {
-                shard.insert_unique(hash, (key, value), |(key, _)| hasher.hash_one(key));
-                *len += 1;
-            }
+        if let Some((_, known)) = shard.find_mut(hash, |(known, _)| *known == key) {
+            *known = value;
+        } else {
+            shard.insert_unique(hash, (key, value), |(key, _)| hasher.hash_one(key));
+            *len += 1;
         }
     }
 

@@ -1,6 +1,9 @@
 //! A simulated cluster. `Cluster` builds the facts, with one method call for each object. `Lab` generates the kernel
 //! events of the cluster's pods, whose proxies behave like real Envoys (`docs/kernel.md#sidecar`).
 
+#[path = "missing_sockets.rs"]
+pub(crate) mod missing_sockets;
+
 use crate::wire::{Connection, Process, Sender, Wire};
 use ipnet::IpNet;
 use smallvec::SmallVec;
@@ -242,7 +245,7 @@ impl Lab {
     /// Returns the records of a node that has all pods.
     pub(crate) fn records_of_all(&self) -> Vec<Record> {
         let records = run(&self.cluster, self.wire.events.clone());
-        crate::shed::check_missing_sockets(self, &records);
+        missing_sockets::check_missing_sockets(self, &records);
         records
     }
 }

@@ -64,7 +64,9 @@ pub(crate) fn list_inputs((_, play): Load, flows: usize) -> (Cluster, Vec<Input>
             _ => {}
         }
     }
-    drops.iter_mut().for_each(|dropped| squeeze(&mut dropped.at));
+    for dropped in &mut drops {
+        squeeze(&mut dropped.at);
+    }
     let sockets = lab.wire.events.into_iter().map(|event| (event.at, Input::Socket(event)));
     let mut inputs: Vec<_> = sockets.chain(drops.into_iter().map(|one| (one.at, Input::Dropped(one)))).collect();
     inputs.sort_by_key(|(at, _)| *at);

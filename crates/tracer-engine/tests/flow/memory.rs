@@ -141,7 +141,9 @@ fn a_smaller_limit_evicts_open_flows_at_once() {
     let mut evicted = Vec::new();
     engine.handle(Input::Trim { flow_memory: MIB }, &mut |record| evicted.push(record));
     assert!(engine.count_flow_bytes() <= MIB && count_ends(&evicted) > 1000);
-    all.iter().for_each(|connection| lab.wire.close(connection, Sender::Client));
+    for connection in &all {
+        lab.wire.close(connection, Sender::Client);
+    }
     let records = play(&mut engine, &mut lab);
     assert_eq!((count_ends(&evicted) + count_ends(&records), flows(&records).len()), (3000, 0));
 }

@@ -243,7 +243,7 @@ impl SubjectFlows {
         let is_anonymous = |field: &Code| field == "client" && record.gateway.is_some() && record.client.pod.is_none();
         let is_one_call = record.repeated.as_ref().is_none_or(|repeated| repeated.various.iter().all(is_anonymous));
         let (time, order) = (record.time, FlowOrder::of(&record.id));
-        let success = (has_worked(record) && is_one_call).then(|| Success { call, time, order });
+        let success = (has_worked(record) && is_one_call).then_some(Success { call, time, order });
         let handshake =
             shared_handshake(record).map(|handshake| (read_handshake(handshake), record.reporter == "source"));
         self.flows.insert(flow, LatestReport { time, is_application, problem, success, route, repeated, handshake });

@@ -122,7 +122,9 @@ impl SubjectFolds {
         for report in reports {
             failures.entry(report.call.route).or_default().extend([report.since, report.time]);
         }
-        failures.values_mut().for_each(|times| times.sort_unstable());
+        for times in failures.values_mut() {
+            times.sort_unstable();
+        }
         let mut counted: Vec<_> = sampled.iter().map(|shed| shed.until).collect();
         counted.sort_unstable();
         let mut successes = Vec::new();

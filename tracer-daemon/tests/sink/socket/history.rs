@@ -199,9 +199,9 @@ fn each_daemon_admits_the_time_since_its_predecessor_held_records() {
         let (mut queue, thread) = journal.start(|| ()).unwrap();
         queue.report_progress(ktime(run * 1000 + 100), epoch(), || ((run == 2).then(|| ktime(2010)), None));
         if matches!(run, 1 | 2) {
-            drop(queue)
+            drop(queue);
         } else {
-            queue.finish(Vec::new(), time(run * 1000 + 100))
+            queue.finish(Vec::new(), time(run * 1000 + 100));
         }
         thread.join().unwrap();
     }

@@ -1,7 +1,7 @@
 //! Failures on sockets that the probes had left out, and announce only when they fail.
 
 use super::*;
-use crate::shed::marker;
+use crate::lab::missing_sockets::marker;
 
 impl Scene {
     /// Replaces all events so far by what the probes report of pods that are past their budget.
