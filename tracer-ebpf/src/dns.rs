@@ -379,9 +379,9 @@ impl Answer<'_> {
             message.copy_name(ctx, &raw mut (*record).name)
         };
         if is_copied {
-            entry.submit(u64::from(BPF_RB_NO_WAKEUP))
+            entry.submit(u64::from(BPF_RB_NO_WAKEUP));
         } else {
-            entry.discard(u64::from(BPF_RB_NO_WAKEUP))
+            entry.discard(u64::from(BPF_RB_NO_WAKEUP));
         }
         is_copied
     }

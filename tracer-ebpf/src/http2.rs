@@ -78,7 +78,7 @@ impl Stream {
 
     #[inline(always)]
     fn epoch(&self) -> usize {
-        (self.entry / EPOCH & 1) as usize
+        ((self.entry / EPOCH) & 1) as usize
     }
 
     #[inline(always)]

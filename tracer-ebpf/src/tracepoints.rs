@@ -79,17 +79,16 @@ impl StateChange {
             (Self::Closed { from: SYN_RECV }, None) => return,
             (_, known) => known,
         };
-        let (socket, entry) = match socket {
-            Some(socket) => (socket, Entry::Known),
-            None => {
-                let mut place = MaybeUninit::uninit();
-                let (new, true) = NewSocket::read(&mut place, sk, tcp.local_port()) else { return };
-                let (cookie, is_closed) = (live_sockets::cookie_of(sk), matches!(self, Self::Closed { .. }));
-                let inserted = if is_closed { None } else { new.insert(cookie) };
-                let entry = if inserted.is_some() { Entry::New } else { Entry::Spare };
-                let Some(socket) = inserted.or_else(|| new.spare(cookie)) else { return };
-                (socket, entry)
-            }
+        let (socket, entry) = if let Some(socket) = socket {
+            (socket, Entry::Known)
+        } else {
+            let mut place = MaybeUninit::uninit();
+            let (new, true) = NewSocket::read(&mut place, sk, tcp.local_port()) else { return };
+            let (cookie, is_closed) = (live_sockets::cookie_of(sk), matches!(self, Self::Closed { .. }));
+            let inserted = if is_closed { None } else { new.insert(cookie) };
+            let entry = if inserted.is_some() { Entry::New } else { Entry::Spare };
+            let Some(socket) = inserted.or_else(|| new.spare(cookie)) else { return };
+            (socket, entry)
         };
         // A connect is counted when it begins.
         if entry == Entry::Spare && matches!(self, Self::Connecting | Self::Accepted) {
