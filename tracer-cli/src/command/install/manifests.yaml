@@ -116,8 +116,8 @@ spec:
             path: /readyz
             port: metrics
           periodSeconds: 5
-        # See docs/performance.md. 20,000 connections per second take about 34 % of a core. In a cluster of 100,000 pods,
-        # the daemon takes less than 30 MB of memory. In small clusters it needs much less.
+        # See docs/performance.md. With less CPU than its load needs, the daemon only counts the connections of busy pods.
+        # In a cluster of 100,000 pods, it takes less than 30 MB of memory. In small clusters it needs much less.
         resources:
           requests:
             cpu: 50m
