@@ -28,12 +28,13 @@ use crate::packet::{FirstBytesRecord, TcpSegment, starts_http2};
 use crate::ring::{self, EventContext, SharedWord};
 use crate::scope::{self, syn};
 
-/// The jiffy in which the probes first handled a state change. A socket from a later jiffy is newer than the probes.
+/// The jiffy in which the probes first handled a state change, or last had no room for a socket. Each socket from a later
+/// jiffy has an entry, unless the kernel skipped the program.
 static STARTED: SharedWord = SharedWord::new(0);
 
 #[inline(always)]
-pub fn note_start() {
-    if STARTED.read() == 0 {
+pub fn note_start(is_out_of_room: bool) {
+    if is_out_of_room || STARTED.read() == 0 {
         // SAFETY: a helper without arguments.
         STARTED.write(unsafe { bpf_jiffies64() });
     }
@@ -116,7 +117,7 @@ fn charge_accept(socket: &mut TrackedSocket, client_isn: u32, at: u64) {
     }
 }
 
-/// Returns whether a listener has created the socket since the probes started, and the socket has had no payload before
+/// Returns whether a listener has created the socket since `STARTED`, and the socket has had no payload before
 /// the `sending` bytes of the current packet.
 #[inline(always)]
 pub fn is_fresh_child(tcp: TcpSock, sending: u32) -> bool {

@@ -65,7 +65,7 @@ impl StateChange {
             return;
         }
         let Some(tcp) = sk.as_tcp() else { return };
-        connection::note_start();
+        connection::note_start(false);
         let socket = match (self, known) {
             // The end of an earlier connect(2) on this socket was not reported, or that of an older socket at this address.
             (_, Some(previous)) if self.begins_socket(previous) => {
@@ -93,6 +93,7 @@ impl StateChange {
         // A connect is counted when it begins.
         if entry == Entry::Spare && matches!(self, Self::Connecting | Self::Accepted) {
             live_sockets::count_untracked(ctx);
+            connection::note_start(true);
         }
         match self {
             Self::Connecting if entry == Entry::Spare => {}

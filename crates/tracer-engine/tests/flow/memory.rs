@@ -192,11 +192,12 @@ fn the_failures_of_evicted_flows_are_counted_for_their_pod() {
 fn sockets_whose_close_was_lost_do_not_fill_the_memory() {
     let mut lab = loads::lab();
     let mut engine = start_engine(&lab.cluster, MIB);
-    for _ in 0..100 {
-        for _ in 0..100 {
+    // Beside full tables of flows and sockets, one pod has room for 96 legs.
+    for _ in 0..200 {
+        for _ in 0..50 {
             open_direct(&mut lab, PLAIN, 80);
         }
-        assert_eq!(flows(&play(&mut engine, &mut lab)).len(), 100);
+        assert_eq!(flows(&play(&mut engine, &mut lab)).len(), 50);
         assert!(engine.count_flow_bytes() < MIB);
     }
 }

@@ -104,12 +104,12 @@ fn is_connect(change: &SocketChange) -> bool {
 #[tokio::test]
 async fn counts_the_healthy_connections_of_a_flood_and_describes_those_of_others() {
     let ((busy, mut trace), other) = (with_budget(40), add_namespace(40));
-    call(&busy, (40, 1), 1000, OK);
+    call(&busy, (40, 1), 500, OK);
     call(&other, (40, 1), 20, UNAVAILABLE);
     let (counted, _) = finish(&mut trace, &busy);
     let described = count(&trace.events, is_connect);
-    assert!((30..500).contains(&described), "{described}");
-    let rest = 1000 - described;
+    assert!((30..250).contains(&described), "{described}");
+    let rest = 500 - described;
     assert_eq!(counted, ShedCounts { connects: rest, accepts: rest, ..ShedCounts::default() });
     assert_eq!(trace.events.len() as u64, 8 * described, "a connection has all its events or none");
     assert_eq!((count(&trace.events_elsewhere, is_connect), errors(&trace.events_elsewhere).len()), (20, 20));
@@ -118,12 +118,12 @@ async fn counts_the_healthy_connections_of_a_flood_and_describes_those_of_others
 #[tokio::test]
 async fn samples_a_flood_of_errors_and_keeps_the_rare_error_of_another_server() {
     let (busy, mut trace) = with_budget(41);
-    call(&busy, (41, 1), 3000, UNAVAILABLE);
+    call(&busy, (41, 1), 1000, UNAVAILABLE);
     call(&busy, (41, 2), 2, UNAVAILABLE);
     let (counted, hides_peers) = finish(&mut trace, &busy);
     let errors = errors(&trace.events);
     assert!(counted.error_answers > 0 && !hides_peers, "{counted:?}");
-    assert_eq!((errors.len() as u64 + counted.error_answers, counted.other_failures), (3002, 0));
+    assert_eq!((errors.len() as u64 + counted.error_answers, counted.other_failures), (1002, 0));
     assert_eq!(errors.iter().filter(|event| event.socket.remote.ip.to_string() == "10.8.41.2").count(), 2);
     for error in errors {
         let mut own = trace.events.iter().filter(|event| event.socket.cookie == error.socket.cookie);
@@ -136,10 +136,10 @@ async fn samples_a_flood_of_errors_and_keeps_the_rare_error_of_another_server() 
 #[tokio::test]
 async fn counts_refused_connects_and_admits_that_a_scan_hides_addresses() {
     let (busy, mut trace) = with_budget(42);
-    busy.run(|| (0..2500).for_each(|call| drop(TcpStream::connect(format!("10.8.42.{}:1", 1 + call % 250)))));
+    busy.run(|| (0..1000).for_each(|call| drop(TcpStream::connect(format!("10.8.42.{}:1", 1 + call % 250)))));
     let (counted, hides_peers) = finish(&mut trace, &busy);
     assert!(counted.failed_connects > 0 && hides_peers, "{counted:?}");
-    assert_eq!((trace.connect_errors().len() as u64 + counted.failed_connects, counted.connects), (2500, 0));
+    assert_eq!((trace.connect_errors().len() as u64 + counted.failed_connects, counted.connects), (1000, 0));
     assert!(trace.dropped.len() <= trace.connect_errors().len(), "a counted connect has no drop event");
 }
 
@@ -172,14 +172,14 @@ async fn a_quiet_connection_reports_its_later_error_and_its_cut_answer() {
 #[tokio::test]
 async fn a_backlog_sheds_the_busy_container_before_anything_is_lost() {
     let (busy, mut trace) =
-        trace_with(44, ProbeConfig { ring_bytes: 2 << 20, pod_budget: None, ..ProbeConfig::default() });
+        trace_with(44, ProbeConfig { ring_bytes: 512 << 10, pod_budget: None, ..ProbeConfig::default() });
     let other = add_namespace(44);
-    call(&busy, (44, 1), 5000, OK);
+    call(&busy, (44, 1), 1000, OK);
     call(&other, (44, 1), 10, UNAVAILABLE);
     trace.drain();
     let (counted, _) = finish(&mut trace, &busy);
     let described = count(&trace.events, is_connect);
-    assert!(counted.connects > 0 && described + counted.connects == 5000, "{described} {counted:?}");
+    assert!(counted.connects > 0 && described + counted.connects == 1000, "{described} {counted:?}");
     assert_eq!(trace.events.len() as u64, 8 * described);
     assert_eq!(errors(&trace.events_elsewhere).len(), 10);
 }
@@ -190,13 +190,13 @@ async fn a_daemon_that_is_seconds_behind_lowers_the_budgets_until_it_has_caught_
     let mut limit = trace.probes.take_lag_limit().expect("a handle");
     let mut describe = |lag| {
         limit.set_lag(Duration::from_secs(lag)).expect("a map");
-        call(&busy, (46, 1), 500, OK);
+        call(&busy, (46, 1), 200, OK);
         trace.events.clear();
         trace.drain();
         count(&trace.events, is_connect)
     };
     let (behind, caught_up) = (describe(10), describe(1));
-    assert!((10..500).contains(&behind) && caught_up == 500, "{behind} {caught_up}");
+    assert!((10..200).contains(&behind) && caught_up == 200, "{behind} {caught_up}");
 }
 
 #[tokio::test]

@@ -90,6 +90,9 @@ impl Trace {
 
     /// Loads the probes. A hook that is not available fails the test.
     pub(crate) fn with(namespace: &Namespace, config: &ProbeConfig) -> Self {
+        // Without a scope, the ring also gets the floods of other tests.
+        let config =
+            &ProbeConfig { sheds_on_backlog: config.sheds_on_backlog && !config.scope.is_empty(), ..config.clone() };
         let probes = Probes::load(config).unwrap_or_else(|error| panic!("{error}"));
         for hook in probes.hooks() {
             assert!(!matches!(hook.state, HookState::Absent { .. }), "{}: {:?}", hook.name, hook.state);
@@ -107,13 +110,15 @@ impl Trace {
 
     /// Reads events until they satisfy `is_enough`.
     pub(crate) async fn wait_for(&mut self, what: &str, is_enough: impl Fn(&[SocketEvent]) -> bool) {
+        let mut scans = tokio::time::interval(SCAN_INTERVAL);
+        scans.reset();
         let reading = async {
             while !is_enough(&self.events) {
                 let mut batch = Vec::new();
                 // Like the daemon, look for the closes that the kernel did not report.
-                match tokio::time::timeout(SCAN_INTERVAL, self.probes.read(&mut batch)).await {
-                    Ok(read) => read.expect("the ring"),
-                    Err(_) => self.probes.find_waiting_requests().expect("a scan"),
+                tokio::select! {
+                    read = self.probes.read(&mut batch) => read.expect("the ring"),
+                    _ = scans.tick() => self.probes.find_waiting_requests().expect("a scan"),
                 }
                 self.add(batch);
             }

@@ -8,6 +8,7 @@ use std::net::{TcpListener, TcpStream};
 use tracer_engine::socket::{ConnectError, SocketChange};
 use tracer_probes::{EventKind, ProbeConfig};
 
+use crate::dialogue::stay_silent;
 use crate::harness::{Namespace, Trace, assert_conserved, isolated_trace};
 
 /// Opens connections one after the other, with a payload in each direction.
@@ -95,7 +96,12 @@ async fn loses_nothing_if_the_ring_has_room() {
 async fn a_full_socket_map_costs_only_first_bytes() {
     const NET: u8 = 16;
     let (namespace, mut trace) = isolated_trace(NET, 1);
-    namespace.run(|| drop(open_together(NET, 20)));
+    namespace.run(|| {
+        // The last sockets are from a later jiffy than the first, and must still not look like missed accepts.
+        let first = open_together(NET, 10);
+        stay_silent(30);
+        drop((first, open_together(NET, 10)));
+    });
     trace.wait_for_ends(40, 0).await;
     assert_eq!((trace.connected().len(), trace.accepted().len()), (20, 20), "{}", trace.list());
     let counts = trace.probes.read_counts().expect("counts");
