@@ -115,11 +115,9 @@ fn mark(budget: &mut Budget, socket: &SocketInfo, at: u64) {
 
 #[inline(always)]
 fn add(budget: &mut Budget, count: usize) {
-    if let Some(count) = budget.counts.get_mut(count) {
-        // SAFETY: an aligned word of a map.
-        unsafe { ring::atomic_add(count, 1) };
-        ring::increment(counter::SHED);
-    }
+    // SAFETY: an aligned word of a map.
+    unsafe { ring::atomic_add(&raw mut budget.counts[count % shed::COUNT], 1) };
+    ring::increment(counter::SHED);
 }
 
 /// Charges a new socket to its container. Past the budget, the socket becomes quiet.

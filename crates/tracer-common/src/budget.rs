@@ -50,7 +50,8 @@ pub mod shed {
     pub const UNREAD: usize = 5;
     /// Failures to an address that may have no sample. They are also in one of the other counts.
     pub const HIDDEN: usize = 6;
-    pub const COUNT: usize = 7;
+    /// A power of two, because the verifier of Linux 6.1 accepts an index only after a mask.
+    pub const COUNT: usize = 8;
 }
 
-const _: () = assert!(size_of::<OwnerKey>() == 16 && size_of::<Budget>() == 360);
+const _: () = assert!(size_of::<OwnerKey>() == 16 && size_of::<Budget>() == 368);

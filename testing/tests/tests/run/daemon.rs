@@ -1,5 +1,6 @@
 //! A daemon for each test, and two pods that connect to each other.
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -216,6 +217,15 @@ impl TestPods {
     /// Opens a connection without sending anything.
     pub(crate) fn open_silent(&self) -> (u16, TcpStream, TcpStream) {
         self.in_network(|client, server| connect(client, server, 0))
+    }
+
+    /// Opens `count` such connections. Returns both sockets of each.
+    pub(crate) fn open_many_silent(&self, count: usize) -> Vec<TcpStream> {
+        let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+        setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+        self.in_network(move |client, server| {
+            (0..count).map(|_| connect(client, server, 0)).flat_map(|(_, client, server)| [client, server]).collect()
+        })
     }
 
     /// Runs `job` in a new network namespace that has the addresses of both pods. The namespace exists until `job` has

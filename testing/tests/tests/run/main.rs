@@ -312,8 +312,12 @@ fn trap_09_uses_little_memory_at_the_start_and_later() {
 #[test]
 fn counts_and_reports_the_events_lost_during_a_pause() {
     let mut daemon = Daemon::start(&[]);
+    // A budget limits new connections, but not the first bytes of those that are described.
+    let mut sockets = daemon.pods.open_many_silent(1500);
     daemon.signal(rustix::process::Signal::STOP);
-    daemon.pods.calls(9000);
+    for socket in &mut sockets {
+        socket.write_all(&[0; 2048]).unwrap();
+    }
     daemon.signal(rustix::process::Signal::CONT);
     let line = daemon.wait_for("kernel events; some");
     // Wait until the daemon has emptied the ring buffer.
