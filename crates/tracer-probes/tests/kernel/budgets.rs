@@ -175,13 +175,13 @@ async fn a_backlog_sheds_the_busy_container_before_anything_is_lost() {
         trace_with(44, ProbeConfig { ring_bytes: 512 << 10, pod_budget: None, ..ProbeConfig::default() });
     let other = add_namespace(44);
     call(&busy, (44, 1), 1000, OK);
-    call(&other, (44, 1), 10, UNAVAILABLE);
+    call(&other, (44, 1), 5, UNAVAILABLE);
     trace.drain();
     let (counted, _) = finish(&mut trace, &busy);
     let described = count(&trace.events, is_connect);
     assert!(counted.connects > 0 && described + counted.connects == 1000, "{described} {counted:?}");
     assert_eq!(trace.events.len() as u64, 8 * described);
-    assert_eq!(errors(&trace.events_elsewhere).len(), 10);
+    assert_eq!(errors(&trace.events_elsewhere).len(), 5);
 }
 
 #[tokio::test]
