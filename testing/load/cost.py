@@ -17,7 +17,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -95,7 +95,7 @@ class Bench:
 
     def daemon(self, program: Path, *flags: str) -> Tracer:
         @contextlib.contextmanager
-        def start() -> Iterator[int]:
+        def start() -> Generator[int]:
             self.lab.program = program
             daemon = Daemon(self.lab, *flags)
             yield daemon.process.pid
@@ -106,7 +106,7 @@ class Bench:
         return start
 
     @contextlib.contextmanager
-    def tcplife(self) -> Iterator[int]:
+    def tcplife(self) -> Generator[int]:
         if not (TRACEFS / "events").exists():
             run("mount", "-t", "tracefs", "tracefs", TRACEFS)
         with subprocess.Popen(["setpriv", "--pdeathsig=KILL", "tcplife"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:

@@ -11,10 +11,8 @@ mod network_policy;
 mod proxy_log;
 mod step;
 mod record;
-mod fold;
 mod outage;
 mod encode;
-mod shed;
 mod socket;
 mod batch;
 mod explain;
@@ -35,7 +33,6 @@ pub use fix::{
     Advice, CallFix, CallLookup, Calls, ClusterFlags, FailedCall, Fix, FixLimits, FixReport, FixStep, Fixes, ObjectRef,
     PatchedVerdict, Plan,
 };
-pub use fold::{FOLDED_TEXT, FoldedFlow, FoldedFlows};
 pub use impact::{
     CallImpact, ImpactAnswer, ImpactBasis, ImpactCaller, ImpactFixes, ImpactGroup, ImpactVerdict, NamespaceImpact,
     ObjectImpact, RouteImpact, StrictAnswer, StrictScope,
@@ -45,12 +42,13 @@ pub use line::JsonLine;
 pub use network_policy::NetworkPolicyAnswer;
 pub use outage::{Outage, OutageCause};
 pub use proxy_log::ProxyLog;
+pub use record::fold::{FOLDED_TEXT, FoldedFlow, FoldedFlows};
+pub use record::shed::{ShedNotice, ShedTable, Shedding};
 pub use record::{
     Candidate, Client, DroppedPackets, Evidence, FailedServer, Failure, GatewayVisit, InvalidLine, LOSS_TEXT, Leg,
     Line, Lookup, Loss, OTHER_HOSTS_TEXT, Record, RepeatedFlows, RevisedVerdict, SentPayload, Server, Symptom,
     read_line, split_time,
 };
-pub use shed::{ShedNotice, ShedTable, Shedding};
 pub use socket::{
     Backlog, DaemonVersion, EventCount, ExportStatus, FactsStatus, Hook, IstioVersion, KubernetesEventCounts,
     MemoryUsage, NameQuery, ObserveRequest, PodPlaces, RecordCounts, Refusal, Request, SearchTexts, Status, Versions,

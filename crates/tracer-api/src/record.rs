@@ -1,5 +1,8 @@
 //! Lines of the journal and of the live stream: records (`docs/records.md`) and notices of loss.
 
+pub(crate) mod fold;
+pub(crate) mod shed;
+
 use crate::line::json_line;
 use crate::{Code, Fix, JsonLine, ShedNotice, Step, VERSION};
 use jiff::Timestamp;

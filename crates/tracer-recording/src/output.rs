@@ -118,7 +118,9 @@ impl OutputRecord {
                 self.to_public().map(|record| record.to_line()).unwrap_or_default()
             }
             OutputContent::Lost(at, loss) => loss.to_line(self.epoch.at(*at), &self.origin.node),
-            OutputContent::Shed(record) => ShedNotice::new(Shedding::new(record, self.epoch), &self.origin).to_line(),
+            OutputContent::Shed(record) => {
+                ShedNotice::new(Shedding::new(record, self.epoch), self.origin.node.clone()).to_line()
+            }
             // This branch is never reached, because `from_journal` has already set the line.
             OutputContent::FromJournal(_) => JsonLine::default(),
         })

@@ -3,7 +3,7 @@
 #[cfg(doc)]
 use crate::Record;
 use crate::line::json_line;
-use crate::{Code, Gap, JsonLine, Loss, Origin, Server, VERSION};
+use crate::{Code, Gap, JsonLine, Loss, Server, VERSION};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -76,11 +76,11 @@ pub struct Shedding {
 pub struct ShedTable(Vec<Shedding>);
 
 impl ShedNotice {
-    pub fn new(shed: Shedding, origin: &Origin) -> Self {
+    pub fn new(shed: Shedding, node: Name) -> Self {
         let ShedCounts { connects, accepts, unread, .. } = shed.counts();
         let events = [connects, accepts, unread].into_iter().fold(shed.counts().failures(), u64::saturating_add);
         let lost = Loss { events, records: 0 };
-        Self { version: VERSION.into(), time: shed.until, node: origin.node.clone(), lost, shed }
+        Self { version: VERSION.into(), time: shed.until, node, lost, shed }
     }
 
     pub fn to_line(&self) -> JsonLine {
