@@ -253,10 +253,11 @@ def check_bystander(lab: Lab, settings: Settings) -> Result:
     for _ in range(settings.bystander_rounds):
         daemon = None if settings.bystander_control else Daemon(lab)
         time.sleep(0.1 if daemon else 0.6)
-        events -= daemon.count_events("emitted") if daemon else 0
+        # The listeners that the daemon finds at its start can be counted late.
+        events -= daemon.count_events("emitted", without="open") if daemon else 0
         beside = measure()
         if daemon:
-            events += daemon.count_events("emitted")
+            events += daemon.count_events("emitted", without="open")
             daemon.stop()
         time.sleep(0.3)  # The kernel detaches the probes after the process has ended.
         bare.append(measure())

@@ -4,8 +4,8 @@
  *   close, reset  a connection without payload, which ends in this way
  *   opaque, http  a request and its answer on one connection
  *
- * Prints the number of repetitions, and their CPU time in nanoseconds. The third number is the time of as many connections
- * of unix sockets in between. A tracer of TCP leaves those alone, so they show the machine's speed at that moment. */
+ * Each batch of ten repetitions prints two CPU times per repetition, in nanoseconds: for the work, and for a connection of unix
+ * sockets. A tracer of TCP leaves the second alone, so it shows the machine's speed at that moment. */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <fcntl.h>
@@ -76,17 +76,14 @@ int main(int argc, char **argv) {
     CPU_SET(sched_getcpu(), &cpus);
     sched_setaffinity(0, sizeof cpus, &cpus);
     if (talks) open_pair(&tcp, pair);
-    double count = 0, work = 0, reference = 0, end = nanoseconds(CLOCK_MONOTONIC) + atof(argv[2]) * 1e9;
-    for (double before = nanoseconds(CLOCK_THREAD_CPUTIME_ID); nanoseconds(CLOCK_MONOTONIC) < end; count += BATCH) {
+    for (double end = nanoseconds(CLOCK_MONOTONIC) + atof(argv[2]) * 1e9; nanoseconds(CLOCK_MONOTONIC) < end;) {
+        double before = nanoseconds(CLOCK_THREAD_CPUTIME_ID);
         for (int i = 0; i < BATCH; i++) {
             if (!talks) open_and_close(&tcp, resets);
             else pass(pair[0], pair[1], is_http ? REQUEST : "a short query"), pass(pair[1], pair[0], is_http ? ANSWER : "a short answer");
         }
         double between = nanoseconds(CLOCK_THREAD_CPUTIME_ID);
         for (int i = 0; i < BATCH; i++) open_and_close(&local, 0);
-        work += between - before;
-        before = nanoseconds(CLOCK_THREAD_CPUTIME_ID);
-        reference += before - between;
+        printf("%.0f %.0f\n", (between - before) / BATCH, (nanoseconds(CLOCK_THREAD_CPUTIME_ID) - between) / BATCH);
     }
-    printf("%.0f %.0f %.0f\n", count, work, reference);
 }

@@ -30,7 +30,7 @@ WORKS = {"close": "connection that is closed", "reset": "connection that is rese
 OURS, EMPTY, RELEASED, TCPLIFE = "mesh-tracer", "empty programs", "released", "tcplife"
 BPF_STATISTICS = Path("/proc/sys/kernel/bpf_stats_enabled")
 TRACEFS = Path("/sys/kernel/tracing")
-CGROUP_SKB = 8
+CGROUP_SKB, BATCH = 8, 10
 SAVED_CONNECTIONS = 36_000  # A little more than a container can save up of the default budget.
 
 Tracer = Callable[[], contextlib.AbstractContextManager[int]]
@@ -40,12 +40,17 @@ Tracer = Callable[[], contextlib.AbstractContextManager[int]]
 class Run:
     """One run of cost.c."""
 
-    count: float
-    nanoseconds: float
-    reference: float
+    # The times of each batch, per repetition.
+    work: list[float]
+    unix: list[float]
+
+    @property
+    def count(self) -> int:
+        return BATCH * len(self.work)
 
     def relative_cost(self) -> float:
-        return self.nanoseconds / self.reference
+        """Other load only adds time, so the first percentiles count. Past the budget, those are of counted connections."""
+        return statistics.quantiles(self.work, n=100)[0] / statistics.quantiles(self.unix, n=100)[0]
 
 
 def describe(values: Sequence[float], digits: int) -> str:
@@ -91,7 +96,8 @@ class Bench:
         output = process.communicate()[0]
         if process.returncode:
             raise LabError(f"the work failed: {self.lab.read_log()}")
-        return Run(*map(float, output.split()))
+        times = [float(word) for word in output.split()]
+        return Run(times[0::2], times[1::2])
 
     def daemon(self, program: Path, *flags: str) -> Tracer:
         @contextlib.contextmanager
@@ -138,7 +144,7 @@ class Bench:
         bare = [self.work(work, self.seconds / 2)]
         for name, tracer in self.take_turns(tracers):
             with tracer() as pid:
-                made = 0.0
+                made = 0
                 while name == OURS and made < SAVED_CONNECTIONS:
                     made += self.work(work, 0.5).count
                 before = read_cpu_ns(pid)
@@ -147,7 +153,7 @@ class Bench:
             time.sleep(0.3)  # The kernel detaches the probes after the process has ended.
             bare.append(self.work(work, self.seconds / 2))
             ratios[name].append(statistics.mean(one.relative_cost() for one in bare[-2:]) / beside.relative_cost())
-        print(f"\nA {WORKS[work]} takes {statistics.median(one.nanoseconds / one.count for one in bare) / 1000:.1f} us without a tracer.\n")
+        print(f"\nA {WORKS[work]} takes {statistics.median(statistics.median(one.work) for one in bare) / 1000:.1f} us without a tracer.\n")
         print("| tracer | speed of bare | 95 % interval | its own process, us | 95 % interval |\n|---|---|---|---|---|")
         for name in tracers:
             print(f"| {name} | {describe(ratios[name], 3)} | {describe(own_times[name], 1)} |")
@@ -169,8 +175,8 @@ class Bench:
                 BPF_STATISTICS.write_text("0")
                 total = sum(int(program["run_time_ns"]) for program in list_programs(pid) if int(program["prog_type"]) == CGROUP_SKB)
             # A request and its answer are each seen by two sockets.
-            times[name].append(total / 4 / one.reference)
-            references.append(one.reference / one.count)
+            times[name].append(total / 4 / one.count / statistics.mean(one.unix))
+            references.append(statistics.mean(one.unix))
         scale = statistics.median(references)
         above = {name: [(own - empty) * scale for own, empty in zip(times[name], times[EMPTY], strict=True)] for name in programs}
         print(f"\n| a later {WORKS[work]}, above an empty program | ns | 95 % interval |\n|---|---|---|")

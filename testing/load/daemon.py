@@ -64,8 +64,8 @@ class Daemon:
             connection.sendall(b'"status"\n')
             return dict(json.loads(connection.makefile().readline()))
 
-    def count_events(self, stage: str) -> int:
-        return sum(events[stage] for events in self.read_status()["events"])
+    def count_events(self, stage: str, without: str = "") -> int:
+        return sum(events[stage] for events in self.read_status()["events"] if events["kind"] != without)
 
     def sum_metric(self, name: str, **labels: str) -> int:
         """Returns the sum of the series of `meshtracer_NAME_total` that have these labels."""
