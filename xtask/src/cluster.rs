@@ -11,6 +11,7 @@ use tracer_harness::istio_files::istio_folder;
 
 use crate::image;
 use crate::processes::pause;
+use crate::setup::istio::ZTUNNEL_HELP;
 use crate::setup::{self, Part};
 use crate::shell;
 use crate::test_programs::{self, Tally};
@@ -24,9 +25,15 @@ const LOG_FILE: &str = "cluster.log";
 /// The maximum number of polls while xtask waits for the cluster to start or to stop. There are two polls a second.
 const MAX_POLLS: u32 = 360;
 
+/// The variable with the path of ztunnel's program, for the tests that start a cluster themselves.
+pub(crate) const ZTUNNEL_VARIABLE: &str = "MESH_TRACER_ZTUNNEL";
+
+/// The flag with which the scenarios and the generator test ambient mode.
+const AMBIENT_FLAG: &str = "--ambient";
+
 /// What is installed on a new cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum ClusterContent {
+pub(crate) enum ClusterContent<'z> {
     Nothing,
     /// Istio and mesh-tracer.
     Mesh,
@@ -35,15 +42,29 @@ pub(crate) enum ClusterContent {
     MeshAndWorkloads,
     /// The same with the custom installation of `testing/istio`, on nodes without pod CIDRs.
     CustomMeshAndWorkloads,
+    /// Istio's ambient profile with this program of ztunnel, and mesh-tracer.
+    Ambient(&'z Path),
 }
 
-impl ClusterContent {
+impl<'z> ClusterContent<'z> {
+    /// Returns the content for ambient mode, or says how to get the program of ztunnel.
+    pub(crate) fn ambient(ztunnel: Option<&'z Path>) -> Result<Self> {
+        match ztunnel {
+            Some(file) if file.is_file() => Ok(Self::Ambient(file)),
+            Some(file) => bail!("cannot find ztunnel at {}; {ZTUNNEL_HELP}", file.display()),
+            None => bail!(
+                "ambient mode needs the program of ztunnel in --ztunnel FILE or {ZTUNNEL_VARIABLE}; {ZTUNNEL_HELP}"
+            ),
+        }
+    }
+
     /// Returns the flag that selects this content in `istio-tests`.
     fn flag(self) -> Option<&'static str> {
         match self {
             Self::Nothing | Self::MeshAndWorkloads => None,
             Self::Mesh | Self::MeshAndAppImage => Some("--bare"),
             Self::CustomMeshAndWorkloads => Some("--custom"),
+            Self::Ambient(_) => Some("--ambient"),
         }
     }
 }
@@ -60,7 +81,7 @@ pub(crate) struct ScenarioArgs {
 }
 
 /// Starts a cluster, prints how to use it, and leaves it running. Returns its kubeconfig.
-pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, content: ClusterContent) -> Result<PathBuf> {
+pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, content: ClusterContent<'_>) -> Result<PathBuf> {
     let with_istio = content != ClusterContent::Nothing;
     setup::ensure(workspace, &Part::CLUSTER)?;
     if with_istio {
@@ -82,6 +103,12 @@ pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, content: ClusterCo
     if content == ClusterContent::MeshAndAppImage {
         setup::ensure(workspace, &[Part::Apps])?;
         command.arg("--image").arg(setup::apps::image_archive(workspace));
+    }
+    if let ClusterContent::Ambient(ztunnel) = content {
+        for image in setup::istio::pack_ambient_images(workspace, ztunnel)? {
+            command.arg("--image").arg(image);
+        }
+        command.arg("--dns");
     }
     let create = |name: &str| File::create(folder.join(name)).with_context(|| format!("cannot create {name}"));
     command.stdin(Stdio::null()).stdout(create(OUTPUT_FILE)?).stderr(create(LOG_FILE)?);
@@ -126,7 +153,7 @@ pub(crate) fn stop_cluster(workspace: &Workspace) -> Result<()> {
 }
 
 /// Starts a cluster with a real Istio, makes calls in its mesh, and counts each call as a test.
-pub(crate) fn run_istio_tests(workspace: &Workspace, nodes: u8, content: ClusterContent) -> Result<Tally> {
+pub(crate) fn run_istio_tests(workspace: &Workspace, nodes: u8, content: ClusterContent<'_>) -> Result<Tally> {
     test_on_new_cluster(workspace, nodes, content, |kubeconfig| {
         test_programs::run_and_count(
             istio_tests(workspace)?.arg("test").arg(kubeconfig).args(content.flag()),
@@ -157,12 +184,28 @@ pub(crate) fn run_generated_tests(workspace: &Workspace, args: &ScenarioArgs) ->
     run_scenarios(workspace, "generated-tests", &[Part::Istio], (1, ClusterContent::Mesh), args)
 }
 
+/// Returns the program of ztunnel that the environment names.
+pub(crate) fn find_ztunnel() -> Option<PathBuf> {
+    std::env::var_os(ZTUNNEL_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from)
+}
+
+/// Runs the scenarios, the migrations and the generated cases of ambient mode on one cluster of two nodes.
+pub(crate) fn run_ambient_tests(workspace: &Workspace) -> Result<Tally> {
+    let ztunnel = find_ztunnel();
+    test_on_new_cluster(workspace, 2, ClusterContent::ambient(ztunnel.as_deref())?, |kubeconfig| {
+        let args = ScenarioArgs { kubeconfig: Some(kubeconfig.to_owned()), flags: vec![AMBIENT_FLAG.to_owned()] };
+        let mut tally = run_failure_tests(workspace, &args)?;
+        tally += run_generated_tests(workspace, &args)?;
+        Ok(tally)
+    })
+}
+
 /// Runs the program `name`, which needs the parts `tools`, on the cluster of `args` or on a new one.
 fn run_scenarios(
     workspace: &Workspace,
     name: &str,
     tools: &[Part],
-    (nodes, content): (u8, ClusterContent),
+    (nodes, content): (u8, ClusterContent<'_>),
     ScenarioArgs { kubeconfig, flags }: &ScenarioArgs,
 ) -> Result<Tally> {
     let program = workspace.build_programs(Profile::Dev, &["mesh-tracer", name])?.join(name);
@@ -178,6 +221,9 @@ fn run_scenarios(
     };
     match kubeconfig {
         Some(kubeconfig) => test(kubeconfig),
+        None if flags.iter().any(|flag| flag == AMBIENT_FLAG) => {
+            test_on_new_cluster(workspace, 2, ClusterContent::ambient(find_ztunnel().as_deref())?, test)
+        }
         None => test_on_new_cluster(workspace, nodes, content, test),
     }
 }
@@ -186,7 +232,7 @@ fn run_scenarios(
 fn test_on_new_cluster(
     workspace: &Workspace,
     nodes: u8,
-    content: ClusterContent,
+    content: ClusterContent<'_>,
     test: impl FnOnce(&Path) -> Result<Tally>,
 ) -> Result<Tally> {
     if running_pid(&workspace.target_folder()?).is_some() {
@@ -210,7 +256,7 @@ pub(crate) fn prepare_tests(workspace: &Workspace) -> Result<()> {
     image::build_test_image(workspace).map(drop)
 }
 
-fn print_instructions(workspace: &Workspace, kubeconfig: &Path, content: ClusterContent) {
+fn print_instructions(workspace: &Workspace, kubeconfig: &Path, content: ClusterContent<'_>) {
     let kubectl = workspace.tools().join("kubernetes/bin/kubectl");
     println!("export KUBECONFIG={}", kubeconfig.display());
     println!("alias kubectl={}", kubectl.display());

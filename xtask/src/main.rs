@@ -152,6 +152,12 @@ enum ClusterTask {
         /// Leave out the workloads, and put the image of the real applications on the nodes
         #[arg(long, requires = "istio", conflicts_with_all = ["bare", "custom"])]
         apps: bool,
+        /// Add Istio's ambient profile with istio-cni, and mesh-tracer. Needs --ztunnel
+        #[arg(long, conflicts_with_all = ["bare", "custom", "apps"])]
+        ambient: bool,
+        #[arg(long, value_name = "FILE")]
+        #[arg(help = format!("Use this program of ztunnel; {}", setup::istio::ZTUNNEL_HELP))]
+        ztunnel: Option<std::path::PathBuf>,
     },
     /// Test an installation from install to uninstall, on a new cluster
     Test,
@@ -204,7 +210,12 @@ fn main() -> ExitCode {
         Task::Demo { keep, kube } => demo::run_demo(&workspace, keep, kube),
         Task::Lab { task: LabTask::Clean } => clean_lab(&workspace).map(|()| true),
         Task::Image { arch } => image::build_image(&workspace, arch).map(|_| true),
-        Task::Cluster { task: ClusterTask::Up { nodes, istio, bare, custom, apps } } => {
+        Task::Cluster { task: ClusterTask::Up { nodes, ambient: true, ztunnel, .. } } => {
+            let ztunnel = ztunnel.or_else(cluster::find_ztunnel);
+            let content = ClusterContent::ambient(ztunnel.as_deref());
+            content.and_then(|content| cluster::start_cluster(&workspace, nodes, content)).map(|_| true)
+        }
+        Task::Cluster { task: ClusterTask::Up { nodes, istio, bare, custom, apps, .. } } => {
             let content = match (istio, bare) {
                 (false, _) => ClusterContent::Nothing,
                 (true, true) => ClusterContent::Mesh,

@@ -56,6 +56,8 @@ pub(crate) enum TestPart {
     Apps,
     /// 1,000 calls through generated gateways, routes and policies with a real Istio
     Generated,
+    /// Failures, migrations and generated calls in ambient mode. Needs the program of ztunnel in `MESH_TRACER_ZTUNNEL`
+    Ambient,
     /// Every fuzz target, for a short time
     Fuzz,
     /// The client for macOS and Windows
@@ -107,6 +109,7 @@ impl TestPart {
             Self::Failures => cluster::run_failure_tests(workspace, &cluster::ScenarioArgs::default()),
             Self::Apps => cluster::run_app_tests(workspace, &cluster::ScenarioArgs::default()),
             Self::Generated => cluster::run_generated_tests(workspace, &cluster::ScenarioArgs::default()),
+            Self::Ambient => cluster::run_ambient_tests(workspace),
             Self::Fuzz => fuzz::fuzz_decoders(workspace, FUZZ_SECONDS, None),
             Self::Clients => as_one_test(release::test_clients),
             Self::Install => as_one_test(release::test_installation),
@@ -149,6 +152,12 @@ pub(crate) fn run_parts(workspace: &Workspace, parts: &[TestPart]) -> Tally {
     let mut total = Tally::default();
     let mut summary = Vec::new();
     for part in parts {
+        // Alone, the part fails with the same reason.
+        if *part == TestPart::Ambient && parts.len() > 1 && cluster::find_ztunnel().is_none() {
+            let (variable, help) = (cluster::ZTUNNEL_VARIABLE, setup::istio::ZTUNNEL_HELP);
+            summary.push(format!("not run ambient: {variable} names no program of ztunnel; {help}"));
+            continue;
+        }
         println!("\n== {}", part.name());
         let (tally, line) = measure(&part.name(), || {
             let tally = part.run(workspace)?;

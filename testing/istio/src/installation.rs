@@ -10,13 +10,14 @@ const INSTALL: [&str; 4] = ["install", "--skip-confirmation", "--filename", "ist
 
 /// Installs DNS, Istio, mesh-tracer and, unless `is_bare`, the workloads. Prints a line for each step.
 pub(crate) fn install(mesh: &IstioMesh<'_>, is_bare: bool) -> Result<()> {
+    let is_bare = is_bare || mesh.installation == Installation::Ambient;
     run_step("a DNS server", || mesh.apply("dns.yaml"))?;
     run_step("the Gateway API", || {
         let definitions = istio_folder(mesh.workspace).join(GATEWAY_API_FOLDER).display().to_string();
         mesh.kubectl(&["apply", "--server-side", "-f", &definitions]).map(drop)
     })?;
     match mesh.installation {
-        Installation::Plain => install_plain(mesh, is_bare)?,
+        Installation::Plain | Installation::Ambient => install_plain(mesh, is_bare)?,
         Installation::Custom => install_custom(mesh)?,
     }
     run_step("a replacement for Istio's ALPN filter, which the standard Envoy lacks", || mesh.apply("alpn.yaml"))?;
@@ -27,7 +28,12 @@ pub(crate) fn install(mesh: &IstioMesh<'_>, is_bare: bool) -> Result<()> {
 }
 
 fn install_plain(mesh: &IstioMesh<'_>, is_bare: bool) -> Result<()> {
-    run_step("Istio", || mesh.istioctl(&INSTALL))?;
+    if mesh.installation == Installation::Ambient {
+        run_step("Istio in ambient mode", || mesh.istioctl(&[&INSTALL[..], &["--filename", "ambient.yaml"]].concat()))?;
+        run_step("HBONE for the standard Envoy", || mesh.apply("hbone.yaml"))?;
+    } else {
+        run_step("Istio", || mesh.istioctl(&INSTALL))?;
+    }
     if !is_bare {
         run_step("a second revision of Istio, which forbids unknown destinations", || {
             let settings = ["--set=revision=canary", "--set=meshConfig.outboundTrafficPolicy.mode=REGISTRY_ONLY"];

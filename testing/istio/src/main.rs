@@ -38,11 +38,19 @@ struct ClusterArgs {
     /// Use Istio's default profile as a named revision, in another namespace and with another domain
     #[arg(long)]
     custom: bool,
+    /// Use Istio's ambient profile, without workloads
+    #[arg(long, conflicts_with = "custom")]
+    ambient: bool,
 }
 
 impl ClusterArgs {
     fn open(self, workspace: &Workspace) -> Result<IstioMesh<'_>> {
-        IstioMesh::new(workspace, self.kubeconfig, if self.custom { Installation::Custom } else { Installation::Plain })
+        let installation = match (self.custom, self.ambient) {
+            (true, _) => Installation::Custom,
+            (_, true) => Installation::Ambient,
+            _ => Installation::Plain,
+        };
+        IstioMesh::new(workspace, self.kubeconfig, installation)
     }
 }
 

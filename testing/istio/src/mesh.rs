@@ -26,12 +26,14 @@ pub(crate) enum Installation {
     Plain,
     /// The default profile as a named revision with a tag, in another namespace and with another domain.
     Custom,
+    /// The ambient profile with Istio's default names.
+    Ambient,
 }
 
 impl Installation {
     pub(crate) fn namespace(self) -> &'static str {
         match self {
-            Self::Plain => "istio-system",
+            Self::Plain | Self::Ambient => "istio-system",
             Self::Custom => "mesh-control",
         }
     }
@@ -39,7 +41,7 @@ impl Installation {
     /// Replaces the default names in a file of the lab. The trust domain stays `cluster.local`.
     fn adapt(self, text: &str) -> String {
         match self {
-            Self::Plain => text.to_owned(),
+            Self::Plain | Self::Ambient => text.to_owned(),
             Self::Custom => text
                 .replace(Self::Plain.namespace(), self.namespace())
                 .replace("svc.cluster.local", "svc.corp.example")

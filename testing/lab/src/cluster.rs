@@ -36,6 +36,8 @@ pub struct ClusterOptions {
     pub images: Vec<PathBuf>,
     /// Whether the Node objects name the ranges of their pods. On EKS and OpenShift, they do not.
     pub has_pod_cidrs: bool,
+    /// Whether the kubelets give pods the DNS server of `istio/dns.yaml`. Otherwise, only pods with a `dnsConfig` have one.
+    pub has_dns: bool,
 }
 
 /// A running cluster. Dropping it removes everything that it created. This cleanup also runs after a panic, SIGHUP,
@@ -67,6 +69,7 @@ impl Cluster {
                 folder: folder.path().to_path_buf(),
                 programs: programs.clone(),
                 images: options.images.clone(),
+                has_dns: options.has_dns,
                 runc: runc_program(folder.path(), &tracer_lab, &programs)?,
             };
             nodes.push(NodeHandle::start(&run, netns, &tracer_lab, &settings)?);

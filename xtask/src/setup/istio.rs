@@ -2,9 +2,8 @@
 //! programs are compiled from the unmodified Go module of Istio.
 //!
 //! The image of the sidecars contains the standard Envoy instead of Istio's own build of Envoy. The standard Envoy
-//! lacks a few of Istio's filters, so `testing/lab/istio/istio.yaml` turns these filters off.
+//! lacks a few of Istio's filters, so `istio.yaml` and `hbone.yaml` in `testing/lab/istio` turn these filters off.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
@@ -27,16 +26,34 @@ const GATEWAY_API_MODULE: &str = "sigs.k8s.io/gateway-api";
 /// selects the version of Istio.
 const ISTIO_TAG: &str = "1.32.0";
 const IMAGES: [&str; 4] = ["app", "dns", "pilot", "proxyv2"];
-const GO_PROGRAMS: [&str; 5] = ["app", "dns", "istioctl", "pilot-agent", "pilot-discovery"];
+const CNI_IMAGE: &str = "install-cni";
+const GO_PROGRAMS: [&str; 7] = ["app", "dns", "install-cni", "istio-cni", "istioctl", "pilot-agent", "pilot-discovery"];
+
+/// How a user gets the program of ztunnel, which no package registry has.
+pub(crate) const ZTUNNEL_HELP: &str = "copy it out of Istio's image: \
+    docker cp \"$(docker create istio/ztunnel:1.30.3)\":/usr/local/bin/ztunnel ztunnel";
 
 /// Returns the archives of the images that every node needs for Istio and the workloads.
 pub(crate) fn image_archives(workspace: &Workspace) -> Vec<PathBuf> {
     IMAGES.iter().map(|name| istio_folder(workspace).join(format!("{name}.tar"))).collect()
 }
 
+/// Packs the program of ztunnel. Returns the archives of the further images that ambient mode needs.
+pub(crate) fn pack_ambient_images(workspace: &Workspace, ztunnel: &Path) -> Result<[PathBuf; 2]> {
+    let folder = workspace.target_folder()?.join("image");
+    remove_leftover(&folder.join("root"))?;
+    let program = "usr/local/bin/ztunnel";
+    build_image(&folder, &format!("ztunnel:{ISTIO_TAG}"), 0, &format!("/{program}"), |root| {
+        install_file(ztunnel, root, program)?;
+        fs::set_permissions(root.join(program), fs::Permissions::from_mode(0o755))?;
+        copy_libraries(root, &root.join(program))
+    })?;
+    Ok([folder.join("ztunnel.tar"), istio_folder(workspace).join(format!("{CNI_IMAGE}.tar"))])
+}
+
 pub(super) fn missing(workspace: &Workspace) -> Option<String> {
     let folder = istio_folder(workspace);
-    let images = || IMAGES.iter().all(|name| folder.join(format!("{name}.tar")).is_file());
+    let images = || IMAGES.iter().chain([&CNI_IMAGE]).all(|name| folder.join(format!("{name}.tar")).is_file());
     let is_installed =
         stamp(workspace).is_ok_and(|stamp| stamp.is_current()) && images() && folder.join(GATEWAY_API_FOLDER).is_dir();
     (!is_installed)
@@ -65,9 +82,14 @@ pub(super) fn install(workspace: &Workspace) -> Result<()> {
     build_image(&build_folder, &format!("proxyv2:{ISTIO_TAG}"), 0, "/usr/local/bin/pilot-agent", |root| {
         install_file(&bin.join("pilot-agent"), root, "usr/local/bin/pilot-agent")?;
         install_file(&envoy, root, "usr/local/bin/envoy")?;
-        let bootstrap = module.join("tools/packaging/common/envoy_bootstrap.json");
-        install_file(&bootstrap, root, "var/lib/istio/envoy/envoy_bootstrap_tmpl.json")?;
-        copy_iptables(root, &envoy)
+        write_bootstrap(&module, root)?;
+        copy_libraries(root, &envoy)?;
+        copy_iptables(root)
+    })?;
+    build_image(&build_folder, &format!("{CNI_IMAGE}:{ISTIO_TAG}"), 0, "/usr/local/bin/install-cni", |root| {
+        install_file(&bin.join("install-cni"), root, "usr/local/bin/install-cni")?;
+        install_file(&bin.join("istio-cni"), root, "opt/cni/bin/istio-cni")?;
+        copy_iptables(root)
     })?;
     move_into_place(&build_folder, &istio_folder(workspace))?;
     stamp(workspace)?.write()
@@ -122,9 +144,18 @@ fn install_file(from: &Path, root: &Path, to: &str) -> Result<()> {
     fs::copy(from, &to).map(drop).with_context(|| format!("cannot copy {} to {}", from.display(), to.display()))
 }
 
-/// Adds iptables to the sidecar's image, because Istio's init container uses this image to set the capture rules. Also
-/// adds the libraries that iptables and Envoy load.
-fn copy_iptables(root: &Path, envoy: &Path) -> Result<()> {
+/// Adds Istio's template of Envoy's bootstrap, without the extension that looks up the labels of peers for metrics.
+/// The standard Envoy lacks it, and no setting turns it off for a waypoint.
+fn write_bootstrap(module: &Path, root: &Path) -> Result<()> {
+    let template = fs::read_to_string(module.join("tools/packaging/common/envoy_bootstrap.json"))?;
+    let folder = root.join("var/lib/istio/envoy");
+    fs::create_dir_all(&folder)?;
+    fs::write(folder.join("envoy_bootstrap_tmpl.json"), template.replace("if .metadata_discovery", "if false"))
+        .context("cannot write the template of Envoy's bootstrap")
+}
+
+/// Adds iptables, with which Istio's init container and istio-cni set the capture rules.
+fn copy_iptables(root: &Path) -> Result<()> {
     let program = fs::canonicalize("/usr/sbin/iptables-nft").context("cannot find /usr/sbin/iptables-nft")?;
     let name = program.file_name().context("iptables-nft has no file name")?.to_string_lossy().into_owned();
     install_file(&program, root, &format!("usr/sbin/{name}"))?;
@@ -134,21 +165,26 @@ fn copy_iptables(root: &Path, envoy: &Path) -> Result<()> {
             symlink(&name, &link).with_context(|| format!("cannot link {}", link.display()))?;
         }
     }
-    let mut libraries = BTreeSet::new();
-    for program in [envoy, &program] {
-        let output = shell::read_output(Command::new("ldd").arg(program))?;
-        let paths = output.split_whitespace().filter(|word| word.starts_with('/') && word.contains(".so"));
-        libraries.extend(paths.map(PathBuf::from));
-    }
     for folder in fs::read_dir("/usr/lib").context("no /usr/lib")?.flatten() {
         let Ok(matches) = fs::read_dir(folder.path().join("xtables")) else { continue };
-        libraries.extend(matches.flatten().map(|entry| entry.path()));
+        matches.flatten().try_for_each(|entry| copy_to_same_path(&entry.path(), root))?;
     }
-    for library in libraries {
-        let path = library.display().to_string();
-        install_file(&library, root, path.trim_start_matches('/'))?;
+    copy_libraries(root, &program)
+}
+
+/// Adds the libraries that `program` loads. `ldd` fails for a static program, which needs none.
+fn copy_libraries(root: &Path, program: &Path) -> Result<()> {
+    let output = Command::new("ldd").arg(program).output().context("cannot run ldd")?;
+    let output = String::from_utf8_lossy(&output.stdout);
+    if output.contains("not found") {
+        bail!("cannot run {} with the libraries of this machine:\n{output}", program.display());
     }
-    Ok(())
+    let mut paths = output.split_whitespace().filter(|word| word.starts_with('/') && word.contains(".so"));
+    paths.try_for_each(|path| copy_to_same_path(Path::new(path), root))
+}
+
+fn copy_to_same_path(file: &Path, root: &Path) -> Result<()> {
+    install_file(file, root, file.display().to_string().trim_start_matches('/'))
 }
 
 /// Returns a `go` command for the module in `folder`. The command ignores the user's Go workspace.

@@ -25,8 +25,13 @@ pub(super) struct NodeSettings {
     pub(super) folder: PathBuf,
     pub(super) programs: NodePrograms,
     pub(super) images: Vec<PathBuf>,
+    pub(super) has_dns: bool,
     pub(super) runc: PathBuf,
 }
+
+/// The node's folders for network plugins and their configuration. istio-cni adds its own files to both.
+pub(super) const CNI_PROGRAMS: &str = "/opt/cni/bin";
+pub(super) const CNI_CONFIG: &str = "/opt/cni/net.d";
 
 impl NodeSettings {
     /// Returns the node's own folder, with its configuration, logs and data.
@@ -54,7 +59,7 @@ impl NodeSettings {
     }
 
     fn containerd_config(&self) -> String {
-        let (cni, runc) = (self.node_folder().join("cni"), &self.runc);
+        let runc = self.runc.display();
         format!(
             r#"version = 2
 root = "/var/lib/containerd"
@@ -69,24 +74,22 @@ disabled_plugins = ["io.containerd.nri.v1.nri", "io.containerd.snapshotter.v1.au
   restrict_oom_score_adj = true
   disable_apparmor = true
   [plugins."io.containerd.grpc.v1.cri".cni]
-    bin_dir = "{}"
-    conf_dir = "{}"
+    bin_dir = "{CNI_PROGRAMS}"
+    conf_dir = "{CNI_CONFIG}"
   [plugins."io.containerd.grpc.v1.cri".containerd]
     snapshotter = "overlayfs"
     default_runtime_name = "runc"
     [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
       runtime_type = "io.containerd.runc.v2"
       [plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]
-        BinaryName = "{}"
+        BinaryName = "{runc}"
         SystemdCgroup = false
-"#,
-            self.programs.cni_folder().display(),
-            cni.display(),
-            runc.display(),
+"#
         )
     }
 
     fn kubelet_config(&self) -> String {
+        let dns = if self.has_dns { "clusterDNS: [10.96.0.10]\nclusterDomain: cluster.local\n" } else { "" };
         format!(
             "\
 apiVersion: kubelet.config.k8s.io/v1beta1
@@ -104,7 +107,7 @@ authorization: {{mode: Webhook}}
 evictionHard: {{memory.available: 100Mi, nodefs.available: 1%, imagefs.available: 1%, nodefs.inodesFree: 1%}}
 imageGCHighThresholdPercent: 100
 nodeStatusUpdateFrequency: 2s
-",
+{dns}",
             ca_file(&self.folder).display()
         )
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::fs::{self, File};
+use std::os::unix::fs::symlink;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -73,11 +74,20 @@ fn set_up_mounts(node: &NodeSettings) -> Result<()> {
     let node_folder = node.node_folder();
     // `/var/lib` is now a tmpfs, in which containerd's images would use up memory. So bind folders from the machine's
     // disk into it.
-    for (what, target) in
-        [("kubelet", "/var/lib/kubelet"), ("containerd", "/var/lib/containerd"), ("networks", "/var/lib/cni")]
-    {
+    for (what, target) in [
+        ("kubelet", "/var/lib/kubelet"),
+        ("containerd", "/var/lib/containerd"),
+        ("networks", "/var/lib/cni"),
+        ("cni", config::CNI_CONFIG),
+    ] {
         fs::create_dir_all(target).with_context(|| format!("cannot create {target}"))?;
         mount_bind(node_folder.join(what), target).with_context(|| format!("cannot bind {target}"))?;
+    }
+    fs::create_dir_all(config::CNI_PROGRAMS).context("cannot create the folder of the network plugins")?;
+    for plugin in fs::read_dir(node.programs.cni_folder()).context("cannot list the network plugins")? {
+        let plugin = plugin?;
+        symlink(plugin.path(), Path::new(config::CNI_PROGRAMS).join(plugin.file_name()))
+            .context("cannot link a network plugin")?;
     }
     fs::create_dir_all("/run/tunables").context("cannot create /run/tunables")?;
     for (name, value) in FAKE_SYSCTLS {

@@ -38,7 +38,9 @@ fn crate_path(path: &str) -> PathBuf {
 #[ignore = "full: a Kubernetes of two nodes, four minutes"]
 async fn installs_traces_upgrades_and_uninstalls() {
     let cluster =
-        Cluster::up(&ClusterOptions { nodes: 2, images: vec![image_path()], has_pod_cidrs: true }).await.unwrap();
+        Cluster::up(&ClusterOptions { nodes: 2, images: vec![image_path()], has_pod_cidrs: true, has_dns: false })
+            .await
+            .unwrap();
     let kubectl = Kubectl::new(&cluster);
     let probes = loaded_probes();
     assert!(probes.is_empty(), "another tracer runs on this machine: {probes:?}");

@@ -160,13 +160,17 @@ struct ClusterArgs {
     /// Leave the ranges of the pods out of the Node objects
     #[arg(long)]
     no_pod_cidrs: bool,
+    /// Give every pod the DNS server at 10.96.0.10
+    #[arg(long)]
+    dns: bool,
 }
 
 impl ClusterArgs {
     fn run(self) -> Result<bool> {
-        let Self { nodes, images, no_pod_cidrs } = self;
+        let Self { nodes, images, no_pod_cidrs, dns } = self;
+        let options = ClusterOptions { nodes, images, has_pod_cidrs: !no_pod_cidrs, has_dns: dns };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let cluster = runtime.block_on(Cluster::up(&ClusterOptions { nodes, images, has_pod_cidrs: !no_pod_cidrs }))?;
+        let cluster = runtime.block_on(Cluster::up(&options))?;
         println!("{}", json!({ "kubeconfig": cluster.kubeconfig(), "folder": cluster.folder() }));
         loop {
             thread::park();
