@@ -195,28 +195,34 @@ impl TestPods {
 
     /// Opens a connection with one message in each direction. Returns the destination port.
     pub(crate) fn call(&self) -> u16 {
-        self.in_network(|client, server| exchange_messages(client, server, 0).0)
+        self.in_network(|client, server| exchange_messages(client, &listen(server, 0)).0)
     }
 
     /// Opens `count` connections, one after the other. Returns the destination port of the last one.
     pub(crate) fn calls(&self, count: usize) -> u16 {
-        self.in_network(move |client, server| (0..count).fold(0, |_, _| exchange_messages(client, server, 0).0))
+        self.in_network(move |client, server| {
+            (0..count).fold(0, |_, _| exchange_messages(client, &listen(server, 0)).0)
+        })
     }
 
     /// Opens `count` connections to one port, one after the other.
     pub(crate) fn repeat_call(&self, count: usize) {
-        self.in_network(move |client, server| (0..count).for_each(|_| drop(exchange_messages(client, server, 7071))));
+        // A port cannot be bound again at once: a child that another test has just forked may still hold the listener.
+        self.in_network(move |client, server| {
+            let listener = listen(server, 7071);
+            (0..count).for_each(|_| drop(exchange_messages(client, &listener)));
+        });
     }
 
     /// Opens a connection that stays open until the two returned sockets are dropped. Its destination port is 7070,
     /// which no other connection of the test uses.
     pub(crate) fn open(&self) -> (u16, TcpStream, TcpStream) {
-        self.in_network(|client, server| exchange_messages(client, server, 7070))
+        self.in_network(|client, server| exchange_messages(client, &listen(server, 7070)))
     }
 
     /// Opens a connection without sending anything.
     pub(crate) fn open_silent(&self) -> (u16, TcpStream, TcpStream) {
-        self.in_network(|client, server| connect(client, server, 0))
+        self.in_network(|client, server| connect(client, &listen(server, 0)))
     }
 
     /// Opens `count` such connections. Returns both sockets of each.
@@ -224,7 +230,10 @@ impl TestPods {
         let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
         self.in_network(move |client, server| {
-            (0..count).map(|_| connect(client, server, 0)).flat_map(|(_, client, server)| [client, server]).collect()
+            (0..count)
+                .map(|_| connect(client, &listen(server, 0)))
+                .flat_map(|(_, client, server)| [client, server])
+                .collect()
         })
     }
 
@@ -245,8 +254,12 @@ impl TestPods {
     }
 }
 
-fn exchange_messages(client: Ipv4Addr, server: Ipv4Addr, port: u16) -> (u16, TcpStream, TcpStream) {
-    let (port, mut client, mut accepted) = connect(client, server, port);
+fn listen(server: Ipv4Addr, port: u16) -> TcpListener {
+    TcpListener::bind((server, port)).unwrap()
+}
+
+fn exchange_messages(client: Ipv4Addr, listener: &TcpListener) -> (u16, TcpStream, TcpStream) {
+    let (port, mut client, mut accepted) = connect(client, listener);
     client.write_all(b"ping").unwrap();
     accepted.read_exact(&mut [0; 4]).unwrap();
     accepted.write_all(b"pong").unwrap();
@@ -254,8 +267,7 @@ fn exchange_messages(client: Ipv4Addr, server: Ipv4Addr, port: u16) -> (u16, Tcp
     (port, client, accepted)
 }
 
-fn connect(client: Ipv4Addr, server: Ipv4Addr, port: u16) -> (u16, TcpStream, TcpStream) {
-    let listener = TcpListener::bind((server, port)).unwrap();
+fn connect(client: Ipv4Addr, listener: &TcpListener) -> (u16, TcpStream, TcpStream) {
     let server = listener.local_addr().unwrap();
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     socket.bind(&SocketAddr::from((client, 0)).into()).unwrap();
