@@ -106,7 +106,7 @@ impl Record {
             basis: basis.code().into(),
             candidates: candidates.iter().map(Candidate::from).collect(),
             ended_at: ended_at.map(|place| place.code().into()),
-            symptom: symptom.map(Symptom::from),
+            symptom: symptom.map(|symptom| Symptom::with_evidence(symptom, evidence)),
             scope: scope.code().into(),
             handshake: handshake.map(hash_handshake),
             handshake_unknown: handshake
@@ -276,6 +276,19 @@ impl From<&verdict::CandidateReason> for Candidate {
             class: reason.class().code().into(),
             reason: reason.code().into(),
             cause: cause.map(|cause| cause.code().into()),
+        }
+    }
+}
+
+impl Symptom {
+    /// Returns the symptom, with the objects of this case in its explanation.
+    fn with_evidence(symptom: verdict::Symptom, evidence: &[engine::EvidenceLine]) -> Self {
+        let general = Self::from(symptom);
+        match evidence.iter().find(|line| line.kind == engine::EvidenceKind::Bypass) {
+            Some(line) => {
+                Self { explanation: format!("{} Here, {}.", general.explanation, line.text).into(), ..general }
+            }
+            None => general,
         }
     }
 }
@@ -559,6 +572,7 @@ impl PublicCode for EvidenceKind {
             Self::NoSuccess => "no-success",
             Self::Masqueraded => "masqueraded",
             Self::Blind => "blind",
+            Self::Bypass => "bypass",
             Self::NetworkPolicy => "network-policy",
         }
     }

@@ -39,7 +39,7 @@ pub struct ExplainAnswer {
     /// The component at which the call ends, as in a record.
     #[serde(default)]
     pub ended_at: Option<Code>,
-    /// The symptom of an observed flow, as in its record.
+    /// The symptom of a call that is delivered, as in a record.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub symptom: Option<Symptom>,
     /// How requests of an observed flow failed, as in their record. The verdict is then about these requests. The
@@ -224,6 +224,7 @@ impl ExplainAnswer {
     /// Returns an answer that still lacks its caveats and gaps: see [`Self::conclude`].
     pub fn new(explanation: &Explanation) -> Self {
         let Explanation { from, to, mtls, verdict, ended_at, steps, outcomes, caveats: _ } = explanation;
+        let symptom = explanation.finding().map(|(symptom, _)| symptom.into());
         let VerdictText { explanation, remedy, fix_goal: _ } = verdict.text(to.is_outside());
         let Verdict { class, reason, causes: _, kernel: _, security, basis, candidates } = verdict;
         let causes: Vec<Code> = verdict.cause_codes().map(|cause| Code::Owned(cause.to_owned())).collect();
@@ -242,7 +243,7 @@ impl ExplainAnswer {
             from: from.into(),
             to: CallDestination { server: Server::from(to), mtls: mtls.map(|mode| mode_name(mode).into()) },
             ended_at: ended_at.map(|place| place.code().into()),
-            symptom: None,
+            symptom,
             failure: None,
             failed_requests: None,
             hop,

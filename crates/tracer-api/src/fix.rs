@@ -9,6 +9,7 @@ mod network_policy;
 mod patch;
 mod plan;
 mod restart;
+mod waypoint;
 
 pub use limits::FixLimits;
 pub use plan::{ClusterFlags, FixStep, ObjectRef, Plan};
@@ -207,6 +208,20 @@ impl Fix {
         Self::join(changes.iter().filter_map(FixObject::new), restarts.iter().map(ClientRestart::from), cluster)
     }
 
+    /// Returns the commands that apply these changes, and then restart these workloads in this order.
+    pub fn for_migration(changes: &[ObjectChange], restarts: &[Restart], cluster: &ClusterFlags) -> Self {
+        let mut fix = Self::with_restarts(changes, &[], cluster);
+        let restarts: Vec<_> = restarts.iter().map(ClientRestart::from).collect();
+        fix.plan = Plan::merge(fix.plan.actions().chain(restarts.iter().flat_map(|own| own.plan.actions())).cloned());
+        fix.commands = fix.plan.commands(cluster);
+        for ClientRestart { workload, commands, .. } in restarts {
+            let warning = || format!("kubectl cannot restart {workload}, so it has its sidecar until its next pod.");
+            fix.warnings.extend(commands.is_empty().then(warning));
+            fix.restarts.push(workload);
+        }
+        fix
+    }
+
     /// Returns the comments that precede the YAML of a change.
     pub fn write_comments(change: &ObjectChange) -> String {
         let label = |weakening: &Weakening| if weakening.is_break() { "Warning" } else { "Lowers protection" };
@@ -349,7 +364,8 @@ impl FixObject {
             (add_header(after, fields)?, steps.collect())
         } else {
             let fields = add_header(after, patch::new_object(after)?)?;
-            (fields.clone(), vec![FixStep::Create(fields.as_object()?.clone())])
+            let wait = (after.kind() == Kind::Gateway).then(|| FixStep::AwaitWaypoint(object.clone()));
+            (fields.clone(), [FixStep::Create(fields.as_object()?.clone())].into_iter().chain(wait).collect::<Vec<_>>())
         };
         let (patch, plan) = (Some(Fix::write_comments(change) + &to_yaml(fields)?), Plan::merge(steps));
         let (commands, extended) = (plan.commands(&ClusterFlags::default()), is_extended.then_some(object));
@@ -404,7 +420,9 @@ fn add_header(fact: &Fact, mut body: Value) -> Option<Value> {
     body["apiVersion"] = api_version.into();
     body["kind"] = kind.into();
     body["metadata"]["name"] = key.name.as_str().into();
-    body["metadata"]["namespace"] = key.namespace.as_str().into();
+    if !key.namespace.is_empty() {
+        body["metadata"]["namespace"] = key.namespace.as_str().into();
+    }
     Some(body)
 }
 
@@ -429,8 +447,12 @@ fn api_kind(fact: &Fact) -> Option<(&'static str, &'static str)> {
     Some(match fact.kind() {
         Kind::Service => ("v1", "Service"),
         Kind::Pod => ("v1", "Pod"),
+        Kind::Namespace => ("v1", "Namespace"),
+        Kind::Gateway => ("gateway.networking.k8s.io/v1", "Gateway"),
         Kind::NetworkPolicy => ("networking.k8s.io/v1", "NetworkPolicy"),
-        Kind::PeerAuthentication => ("security.istio.io/v1", "PeerAuthentication"),
+        kind @ (Kind::PeerAuthentication | Kind::AuthorizationPolicy | Kind::RequestAuthentication) => {
+            ("security.istio.io/v1", kind.name())
+        }
         Kind::DestinationRule => ("networking.istio.io/v1", "DestinationRule"),
         Kind::Sidecar => ("networking.istio.io/v1", "Sidecar"),
         Kind::VirtualService => ("networking.istio.io/v1", "VirtualService"),

@@ -72,6 +72,9 @@ pub struct ImpactAnswer {
     pub namespaces: Vec<NamespaceImpact>,
     /// Null if nothing breaks, or if no fix was found.
     pub fixes: Option<ImpactFixes>,
+    /// Only with `--ambient`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub migration: Option<ImpactMigration>,
     /// The gaps, and the limits that do not bear on the question.
     pub unknown: Vec<Limitation>,
     /// What bears on the question, and was not read, not seen, not simulated or lost.
@@ -79,6 +82,43 @@ pub struct ImpactAnswer {
     /// `problems` if a call breaks or has another effect of `--fail-on`, or if pods are cut off. Otherwise, `incomplete`
     /// with a gap, and `clear` without one.
     pub conclusion: Code,
+}
+
+/// The move of a namespace from sidecars to ambient mode.
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub struct ImpactMigration {
+    pub namespace: Name,
+    /// The objects that stop working as they did, if only the namespace's labels change.
+    pub losses: Vec<MigrationLoss>,
+    /// The number of calls that break even with `commands`.
+    pub breaks: u64,
+    /// The number of calls that fail with `commands`, but only until all workloads have restarted.
+    pub breaks_until_restart: u64,
+    /// The number of calls whose effect is unknown with `commands`.
+    pub undecided: u64,
+    /// The whole move: a waypoint if one is needed, the labels and the restarts.
+    #[serde(flatten)]
+    pub fix: Fix,
+}
+
+/// An object that stops working as it did with sidecars.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct MigrationLoss {
+    /// The kind and the name, such as `VirtualService shop/web`.
+    pub object: String,
+    /// `denies-all`, `denies-more` or `stops-applying`
+    pub effect: Code,
+    /// What changes, as whole sentences.
+    pub says: String,
+    /// Whether the object keeps its effect on calls to Services with the migration's `commands`.
+    pub kept_by_waypoint: bool,
+}
+
+impl From<&tracer_istio::impact::MigrationLoss> for MigrationLoss {
+    fn from(loss: &tracer_istio::impact::MigrationLoss) -> Self {
+        let (object, says) = (loss.object.clone(), loss.says.clone());
+        Self { object, effect: loss.kind.code().into(), says, kept_by_waypoint: loss.is_kept }
+    }
 }
 
 /// The impact of a change on a call that is derived from the route of a gateway.

@@ -34,8 +34,8 @@ pub use fix::{
     PatchedVerdict, Plan,
 };
 pub use impact::{
-    CallImpact, ImpactAnswer, ImpactBasis, ImpactCaller, ImpactFixes, ImpactGroup, ImpactVerdict, NamespaceImpact,
-    ObjectImpact, RouteImpact, StrictAnswer, StrictScope,
+    CallImpact, ImpactAnswer, ImpactBasis, ImpactCaller, ImpactFixes, ImpactGroup, ImpactMigration, ImpactVerdict,
+    MigrationLoss, NamespaceImpact, ObjectImpact, RouteImpact, StrictAnswer, StrictScope,
 };
 pub use inventory::{ClientConnections, ConnectionPeer, InventoryEnd, InventoryHeader, InventoryLine, SeenConnection};
 pub use line::JsonLine;

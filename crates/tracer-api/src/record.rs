@@ -322,7 +322,7 @@ pub struct FailedServer {
 /// A problem that a call has although its route worked.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Symptom {
-    /// `answer-not-http` or `application-error`
+    /// One of the symptoms in `docs/reasons.md`, such as `answer-not-http`.
     pub code: Code,
     /// What went wrong.
     pub explanation: Code,

@@ -7,7 +7,7 @@ use crate::flow::{FlowTable, FlowView, LegKey, ReportedVerdict};
 use crate::network_policy::{self, PolicyJudge};
 use crate::proxy_logs::add_proxy_logs;
 use crate::record::{Attribution, EvidenceKind, EvidenceLine, FlowEnd, FlowId, FlowRecord, LegKind, Record};
-use crate::{Engine, emit_end};
+use crate::{Engine, ambient, emit_end};
 use std::net::Ipv4Addr;
 use std::ops::ControlFlow::{self, Break, Continue};
 use tracer_istio::former_endpoints::FormerEndpoints;
@@ -45,11 +45,11 @@ enum Step {
 
 /// The steps in their order, each with the occasions on which it runs. A comment gives the reason for the others.
 ///
-/// `Drain` runs every step, so that a flow's verdict does not depend on where a tape ends. `Connecting` runs none,
-/// because its verdict is always `undetermined`. Neither do `SidecarAddress`, whose call never leaves the pod, and
-/// `Lookup`, which has no connection.
+/// `Drain` runs every step of `Due`, so that a flow's verdict does not depend on where a tape ends. `Connecting` only gets a
+/// candidate, because its verdict is always `undetermined`. `SidecarAddress`, whose call never leaves the pod, and
+/// `Lookup`, which has no connection, run no step.
 const STEPS: &[(Step, &[Occasion])] = {
-    use Occasion::{Drain, Due, Failure, TunnelDenial, UnmatchedSyn};
+    use Occasion::{Connecting, Drain, Due, Failure, TunnelDenial, UnmatchedSyn};
     use Step::{OnFlow, OnRecord};
     &[
         // These two replace a verdict that fits no outcome. A `TunnelDenial` exists only if a denial fits.
@@ -57,6 +57,8 @@ const STEPS: &[(Step, &[Occasion])] = {
         (OnFlow(try_previous_configuration), &[Due, Drain]),
         // The routes behind a gateway can need further facts. A gateway gets no calls through ztunnel.
         (OnFlow(judge_gateway), &[Due, Drain]),
+        // This can request the agents of another node. A `TunnelDenial` shows that ztunnel works.
+        (OnFlow(await_ambient_status), &[Due, Drain]),
         (OnFlow(require_facts), &[Due, Drain, TunnelDenial]),
         // These four read the payload and the end of a call. The call of a `TunnelDenial` is hidden in its tunnel.
         (OnFlow(explain_by_unpushed_mtls), &[Due, Drain]),
@@ -65,14 +67,19 @@ const STEPS: &[(Step, &[Occasion])] = {
         (OnFlow(rule_out_failed_connects), &[Due, Drain]),
         // The tunnel of a `TunnelDenial` was seen from its start, and stays open whatever became of its call.
         (OnFlow(doubt_partial_view), &[Due, Drain]),
-        // These three judge the connect between the pods. For a `TunnelDenial`, it has worked, and only the client's
+        // These four judge the connect between the pods. For a `TunnelDenial`, it has worked, and only the client's
         // node sees the port that a policy applies to.
         (
             OnRecord(|pass, record| pass.failures.judge_refusal(pass.index, record)),
             &[Due, Drain, UnmatchedSyn, Failure],
         ),
+        (
+            OnRecord(|pass, record| ambient::judge_refusal(pass.index, pass.failures.timeline(), record)),
+            &[Due, Drain, UnmatchedSyn, Failure],
+        ),
         (OnRecord(|pass, record| pass.failures.explain_drop(record)), &[Due, Drain, UnmatchedSyn, Failure]),
         (OnRecord(|pass, record| pass.policies.judge(pass.index, record)), &[Due, Drain, UnmatchedSyn, Failure]),
+        (OnRecord(|pass, record| network_policy::suspect_probe(pass.index, record)), &[Connecting]),
         // A `TunnelDenial` needs the first bytes, an `UnmatchedSyn` has none, and a `Failure` leaves the route to its
         // flow's record.
         (OnRecord(explain_unread_payload), &[Due, Drain]),
@@ -317,6 +324,12 @@ fn try_previous_configuration(
 fn judge_gateway(pass: &mut Pass<'_>, flow: &FlowView<'_>, result: &mut Classification) -> ControlFlow<Next> {
     pass.failures.judge_gateway(pass.index, flow, result);
     Continue(())
+}
+
+fn await_ambient_status(pass: &mut Pass<'_>, flow: &FlowView<'_>, result: &mut Classification) -> ControlFlow<Next> {
+    let until = ambient::await_status(pass.index, pass.failures.timeline(), flow, result);
+    pass.lacks_facts = pass.index.count_misses() != pass.misses;
+    wait_until(until.filter(|until| pass.now < *until && pass.can_wait()))
 }
 
 fn require_facts(pass: &mut Pass<'_>, flow: &FlowView<'_>, result: &mut Classification) -> ControlFlow<Next> {

@@ -17,6 +17,7 @@ pub mod flow;
 pub mod evidence;
 pub mod classify;
 mod failure;
+mod ambient;
 mod conclude;
 pub mod explain;
 pub mod record;

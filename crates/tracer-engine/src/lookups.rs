@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracer_istio::dns::{NameDiagnosis, diagnose_name, find_dns_connections, find_unready_server};
 use tracer_istio::fix::{Fix, admit_lookups};
+use tracer_istio::mesh::enrolment;
 use tracer_istio::mesh::facts::{Enrolment, ObjectKey, Pod, Transport};
 use tracer_istio::mesh::index::{AddressOwner, Attribution, Index};
 use tracer_istio::mesh::network_policy::find_cut_lifelines;
@@ -191,6 +192,11 @@ fn explain_silence(index: &Index, event: &LookupEvent, pod: Option<&Arc<Pod>>) -
         let diagnosis = NameDiagnosis { cause: Some(cause), service: None, details };
         Some(LookupFinding { reason: Reason::DnsNoAnswer, diagnosis, fix })
     };
+    if let Some(pod) = pod.filter(|pod| matches!(*pod.enrolment, Enrolment::Ambient(capture) if capture.dns))
+        && let Some(cause) = enrolment::find_fault(index, pod)
+    {
+        return found(cause, format!("ztunnel also answers look-ups. {}", enrolment::describe(index, pod)), None);
+    }
     if let Some(service) = find_unready_server(index, event.socket.remote, event.at) {
         return found(Cause::NoReadyEndpoint, format!("Service {service} has no ready pod."), None);
     }

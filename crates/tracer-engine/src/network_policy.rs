@@ -151,14 +151,32 @@ impl PolicyJudge {
     }
 }
 
-/// Requests the policies of a flow's client, if they may explain its verdict. Those of the server come with its pod.
+/// Requests the policies of a flow's client, if they may explain its verdict. Those of the server come with its pod,
+/// unless the client is the node.
 pub(crate) fn request_for_verdict(index: &Index, flow: &FlowView<'_>, verdict: &Verdict) {
     if index.may_have_network_policies()
         && (sign_of(verdict).is_some() || may_have_timed_out(verdict))
         && let Some(client) = &flow.root.client
-        && let Some(pod) = index.pod_at(client.socket.local.ip, client.started_at)
+        && let Some(pod) =
+            [client.socket.local, client.socket.remote].iter().find_map(|end| index.pod_at(end.ip, client.started_at))
     {
         index.need_network_policies(&pod.key.namespace);
+    }
+}
+
+/// Names the policies that do not admit a probe whose SYN is unanswered. The kubelet leaves such a socket open for two
+/// minutes, and has restarted the container long before the verdict.
+pub(crate) fn suspect_probe(index: &Index, record: &mut FlowRecord) {
+    if record.traffic != Traffic::Probe || !index.may_have_network_policies() {
+        return;
+    }
+    let mut checks = find_connections(index, record).0.into_iter().map(|connection| connection.check(index));
+    let denial =
+        checks.find_map(|check| Some(describe(index, &check, check.sides.iter().find(|own| own.misses_probes())?)));
+    if let Some(denial) = denial {
+        let (reason, cause) = (Reason::NetworkPolicyDenied, Some(Cause::ProbeAddress));
+        record.verdict.candidates.insert(0, CandidateReason { reason, cause });
+        add_line(record, denial);
     }
 }
 
@@ -241,6 +259,7 @@ fn add_candidate(index: &Index, record: &mut FlowRecord) {
 /// Returns the side that denies a connection. A drop also settles a doubt about how the network plugin works.
 fn find_confirmed_side<'c, 'a>(check: &'c WireCheck<'a>, sign: ConnectSign) -> Option<&'c SideCheck<'a>> {
     let is_confirmed = |side: &&SideCheck<'_>| match &side.decision {
+        SideDecision::Doubtful(PolicyDoubt::ProbeAddress(_)) => true,
         SideDecision::Doubtful(PolicyDoubt::BlockCoversPod(_)) => sign == ConnectSign::PluginDrop,
         SideDecision::Doubtful(
             PolicyDoubt::HostNetwork(_) | PolicyDoubt::Node(_) | PolicyDoubt::NodePort | PolicyDoubt::PluginPolicy,

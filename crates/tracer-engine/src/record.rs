@@ -413,6 +413,8 @@ pub enum EvidenceKind {
     NetworkPolicy,
     /// The daemon's cgroup mount lacked pods of its node.
     Blind,
+    /// The call has bypassed a waypoint or ztunnel. The text explains the flow's symptom.
+    Bypass,
 }
 
 /// The number of packets of a flow that the kernel dropped for one reason.

@@ -18,7 +18,7 @@ use crate::party::Party;
 use crate::party::{called_party, chosen_service};
 use crate::predict::{predict_from, predicted_end};
 use crate::verdict::naming::{PossibleEnd, name_verdict};
-use crate::verdict::{Basis, CandidateReason, Cause, Causes, Class, Reason, Security, Verdict};
+use crate::verdict::{Basis, CandidateReason, Cause, Causes, Class, Reason, Security, Symptom, Verdict};
 use crate::walk;
 use crate::walk::outcome::{
     Call, CallSource, Caveat, ClientBytes, Component, EnvoyCluster, GatewayPassage, Hop, HopBytes, HopTarget,
@@ -281,6 +281,13 @@ impl std::fmt::Display for ExplainError {
         match self {
             ExplainError::UnknownPod(key) => write!(f, "pod {key} is not among the facts"),
         }
+    }
+}
+
+impl Explanation {
+    /// Returns the finding about a call that may be delivered.
+    pub fn finding(&self) -> Option<(Symptom, &str)> {
+        self.caveats.iter().find_map(Caveat::as_finding).filter(|_| self.verdict.class != Class::Rejected)
     }
 }
 

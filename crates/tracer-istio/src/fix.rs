@@ -2,7 +2,7 @@
 //!
 //! 1. The module `proposals` uses the reason and cause of a call to choose proposals: sets of changes that may repair
 //!    the call. The modules `headless`, `routes` and `mutual_tls` build the objects of each proposal, with the labels
-//!    that `selectors` chooses, and `gateway` those for a gateway. The module `obstacles` rules out ports that no fix may open.
+//!    that `selectors` chooses, `gateway` those for a gateway and `waypoint` those for ambient mode. The module `obstacles` rules out ports that no fix may open.
 //! 2. `FixPlan` temporarily applies each proposal to the facts, and simulates the call again. It accepts a proposal
 //!    that repairs the call and breaks none of the `typical_calls`. It prefers one without `side_effects`, and otherwise
 //!    names them.
@@ -30,6 +30,7 @@ mod routes;
 mod selectors;
 mod side_effects;
 mod typical_calls;
+pub(crate) mod waypoint;
 
 pub use added_tls::{find_tls_rule, remove_added_tls};
 pub use idle_timeout::shorten_idle_timeout;
@@ -37,6 +38,7 @@ pub use lookups::admit_lookups;
 pub use restart::{Restart, RestartMethod};
 pub use side_effects::SideEffect;
 
+use crate::mesh::endpoint_controller::change_slices;
 use crate::mesh::facts::{Fact, MtlsMode, ObjectKey, PolicyDirection};
 use crate::mesh::index::{Index, Trial};
 use crate::net::{Endpoint, Ktime, Name};
@@ -133,16 +135,18 @@ pub enum Weakening {
     AdmitsConnection { direction: PolicyDirection, from: String, to: String, port: u16 },
     /// A gateway serves this host and path.
     Publishes(String),
+    /// Only a waypoint enforces this policy, which names its kind.
+    OnlyAtWaypoint(String),
     /// An effect that the change does not need in order to repair its call.
     SideEffect(SideEffect),
 }
 
 /// Changes that may repair a call, to be applied together.
-type Proposal = Vec<ProposedObject>;
+pub(crate) type Proposal = Vec<ProposedObject>;
 
 /// One object of a proposal.
 #[derive(Clone, PartialEq, Debug)]
-struct ProposedObject {
+pub(crate) struct ProposedObject {
     fact: Fact,
     weakens: Option<Weakening>,
 }
@@ -238,10 +242,10 @@ pub(crate) fn accept_plaintext(trial: &mut Trial<'_>, call: &Call, as_of: Ktime)
                 let facts: Vec<&Fact> = proposal.iter().map(|object| &object.fact).collect();
                 let intended: Vec<&Weakening> = proposal.iter().flat_map(|object| &object.weakens).collect();
                 let effects = find_side_effects(trial, (call, outcome, as_of), &facts, &intended, usize::MAX);
-                let to_change = |ProposedObject { fact, weakens }| ObjectChange {
-                    before: trial.undo_delta(fact.kind(), &fact.key()).fact().cloned(),
-                    after: fact,
-                    weakens: weakens.into_iter().chain(effects.iter().cloned().map(Weakening::SideEffect)).collect(),
+                let to_change = |object: ProposedObject| {
+                    let mut change = object.into_change(trial);
+                    change.weakens.extend(effects.iter().cloned().map(Weakening::SideEffect));
+                    change
                 };
                 return proposal.into_iter().map(to_change).collect();
             }
@@ -293,6 +297,23 @@ impl FixGoal {
     }
 }
 
+impl ProposedObject {
+    /// Returns the objects that controllers will write: the EndpointSlices of a Service, and the pod of a waypoint.
+    fn find_companions(&self, index: &Index, as_of: Ktime) -> Vec<Fact> {
+        match &self.fact {
+            Fact::Service(service) => change_slices(index, service).into_iter().map(Fact::EndpointSlice).collect(),
+            Fact::Gateway(gateway) => vec![Fact::Pod(waypoint::assume_pod(index, gateway, as_of))],
+            _ => Vec::new(),
+        }
+    }
+
+    /// `index` has the facts before the change.
+    pub(crate) fn into_change(self, index: &Index) -> ObjectChange {
+        let before = index.undo_delta(self.fact.kind(), &self.fact.key()).fact().cloned();
+        ObjectChange { before, after: self.fact, weakens: self.weakens.into_iter().collect() }
+    }
+}
+
 impl From<Fact> for ProposedObject {
     fn from(fact: Fact) -> Self {
         Self { fact, weakens: None }
@@ -314,6 +335,9 @@ impl fmt::Display for Weakening {
                 let others = if *others { " and of other workloads with the same labels" } else { "" };
                 let only = if *mode == MtlsMode::Disable { "only " } else { "" };
                 write!(f, "port {port} of {workload}{others} will accept {only}plaintext")
+            }
+            Self::OnlyAtWaypoint(policy) => {
+                write!(f, "{policy} will not check calls that bypass the waypoint, such as those to a pod's IP")
             }
             Self::SendsPlaintext { to } => write!(f, "clients will send plaintext to {to}"),
             Self::AllowsOutbound { namespace, to } => {

@@ -9,10 +9,12 @@
 //! 6. The module `strict` finds the policies with which a namespace can require mutual TLS.
 //! 7. The module `istiod` finds the proxies that lose their control plane.
 //! 8. The module `routes` judges the routes of gateways by derived calls.
+//! 9. The module `migration` reviews the move of a namespace to ambient mode.
 
 mod change;
 mod connection;
 mod istiod;
+mod migration;
 mod network_policies;
 mod peers;
 mod reach;
@@ -26,6 +28,7 @@ pub use connection::{
     DistinctConnection, Peer, SentBytes, SentKind, UnresolvedPeer, WorkloadPods, restore_ended_pods, restore_replicas,
 };
 pub use istiod::{LostIstiod, UsedIstiod};
+pub use migration::{LossKind, Migration, MigrationLoss, label_for_ambient, review_migration};
 pub use network_policies::{PolicyPlan, find_policy_plan};
 pub use reach::{Diversion, Listener};
 pub use repair::{CallRepair, RepairMeans, RepairPlan};
@@ -76,7 +79,7 @@ pub struct ChangedFacts<'i> {
 pub struct CallPrediction {
     pub verdict: Verdict,
     reach: Reach,
-    /// The caveats by which the call may be rejected, whatever the verdict is.
+    /// The caveats by which the call may be rejected, whatever the verdict is, and the findings about it.
     caveats: Vec<Caveat>,
     /// The ends of the call as a network policy sees them. Empty unless the decision of such a policy is unknown.
     peers: Vec<u64>,
@@ -266,7 +269,8 @@ impl CallPrediction {
     fn from_outcomes(index: &Index, call: &Call, as_of: Ktime, outcomes: &[Outcome]) -> Self {
         let (mut caveats, mut listed) = (Vec::new(), HashSet::default());
         for caveat in outcomes.iter().flat_map(|outcome| &outcome.caveats) {
-            if caveat.can_hide_failure() && !matches!(caveat, Caveat::CutLifeline(_)) && listed.insert(caveat) {
+            let matters = caveat.can_hide_failure() || matches!(caveat, Caveat::Finding(..));
+            if matters && !matches!(caveat, Caveat::CutLifeline(_)) && listed.insert(caveat) {
                 caveats.push(caveat.clone());
             }
         }

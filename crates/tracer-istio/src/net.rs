@@ -12,6 +12,12 @@ pub const INBOUND_PORT: u16 = 15006;
 
 /// The port on which ztunnel, waypoints and sidecars accept HBONE tunnels. One tunnel carries many connections.
 pub const HBONE_PORT: u16 = 15008;
+/// The source addresses that istio-cni gives to a node's own connections to its ambient pods, such as the kubelet's
+/// probes (`HostProbeSNATIP` and `HostProbeSNATIPV6` of `cni/pkg/config`). These connections bypass ztunnel.
+pub const PROBE_ADDRESSES: [IpAddr; 2] = [
+    IpAddr::V4(std::net::Ipv4Addr::new(169, 254, 7, 127)),
+    IpAddr::V6(std::net::Ipv6Addr::new(0xfd16, 0x9254, 0x7127, 0x1337, 0xffff, 0xffff, 0xffff, 0xffff)),
+];
 
 /// The port of the DNS server in ztunnel, and in a sidecar's agent. A pod's DNS is redirected to it.
 pub const DNS_PROXY_PORT: u16 = 15053;

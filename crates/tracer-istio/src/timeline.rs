@@ -64,6 +64,8 @@ pub enum PodEventKind {
     Exited(ContainerExit),
     Unready,
     Ready,
+    /// The running pod has joined or left ambient mode.
+    Enrolled,
 }
 
 impl Timeline {
@@ -147,7 +149,7 @@ impl Timeline {
 }
 
 impl PodEventKind {
-    /// Returns whether this is the same event as `earlier`. Only readiness can change twice in the same way.
+    /// Returns whether this is the same event as `earlier`. Only readiness and enrolment can change twice in the same way.
     fn repeats(&self, earlier: &Self) -> bool {
         match (self, earlier) {
             (Self::Exited(exit), Self::Exited(earlier)) => exit.is_same_as(earlier),
@@ -166,6 +168,7 @@ fn find_transitions(known: &Pod, next: &Pod) -> Vec<PodEventKind> {
     if next.ready != known.ready {
         kinds.push(if next.ready { PodEventKind::Ready } else { PodEventKind::Unready });
     }
+    kinds.extend((next.enrolment != known.enrolment).then_some(PodEventKind::Enrolled));
     kinds.extend((next.gone && !known.gone).then_some(PodEventKind::Gone));
     kinds
 }

@@ -91,6 +91,18 @@ codes! {
         SourcePortExcluded = "source-port-excluded",
         SourceRangeExcluded = "source-range-excluded",
         SourceNotInMesh = "source-not-in-mesh",
+        /// This cause and the next three are states of a pod in ambient mode.
+        NotCaptured = "not-captured",
+        EnrolmentPending = "enrolment-pending",
+        ZtunnelDown = "ztunnel-down",
+        RedirectionLost = "redirection-lost",
+        /// For `ambient-policy-denied`, like the next five: why the policy cannot match.
+        PrincipalWithScheme = "principal-with-scheme",
+        WaypointBypassed = "waypoint-bypassed",
+        GatewaySkipsWaypoint = "gateway-skips-waypoint",
+        HttpRuleAtZtunnel = "http-rule-at-ztunnel",
+        PeerIsWaypoint = "peer-is-waypoint",
+        PeerIsGateway = "peer-is-gateway",
         WorkloadPolicyIgnoredByClient = "workload-policy-ignored-by-client",
         DestinationRuleDisable = "destination-rule-disable",
         AutoMtlsOff = "auto-mtls-off",
@@ -183,6 +195,8 @@ codes! {
         PolicyEgress = "policy-egress",
         /// For `network-policy-denied`: the policies that select the destination admit no such connection.
         PolicyIngress = "policy-ingress",
+        /// For `network-policy-denied`: the policies of a pod in ambient mode do not admit its node's probes.
+        ProbeAddress = "probe-address",
         /// For `dns-name-not-found`, like the next seven.
         ServiceMissing = "service-missing",
         ServiceInOtherNamespace = "service-in-other-namespace",
@@ -243,6 +257,8 @@ codes! {
     Symptom {
         AnswerNotHttp = "answer-not-http",
         ApplicationError = "application-error",
+        WaypointBypassed = "waypoint-bypassed",
+        ZtunnelBypassed = "ztunnel-bypassed",
     }
 }
 

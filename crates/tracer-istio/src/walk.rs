@@ -22,7 +22,8 @@
 //! S2 to S6 describe sources with a sidecar. The modules `ambient` and `from_gateway` simulate sources that are in
 //! ambient mode or are gateways. The module `waypoint` simulates a waypoint between ztunnel and the destination (W1 to
 //! W4), and `gateway` a gateway on the way (G1 to G5 of `docs/gateways.md`).
-//! The module `hop` turns the end of a path into an outcome. It uses the modules `causes`, `caveats` and `left_out` for the details.
+//! The module `hop` turns the end of a path into an outcome. It uses the modules `causes`, `ztunnel_denial`,
+//! `findings`, `caveats` and `left_out` for the details.
 //! The module `dynamic_dns` replaces S5 and S6 if a sidecar looks up the request's Host in DNS and connects to the
 //! result.
 
@@ -43,6 +44,8 @@ mod network_policy;
 mod destination;
 mod access;
 mod mismatch;
+mod ztunnel_denial;
+mod findings;
 mod causes;
 mod caveats;
 mod left_out;

@@ -18,6 +18,7 @@ mod webhooks;
 mod workload;
 
 pub use assumptions::Assumptions;
+pub(crate) use gateway::is_deployed_by_istiod;
 pub use gateway::{GatewayDeployment, is_gateway};
 pub use injection::{DerivedPod, Injector, STAND_IN_NAMESPACE, has_mesh_label};
 pub use workload::{InvalidWorkload, MAX_STATEFUL_PODS, WorkloadManifest, find_template_pointer};

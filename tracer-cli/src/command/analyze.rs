@@ -11,9 +11,11 @@
 //! | `routes` | the calls through gateways, and the routes that attach nowhere |
 //! | `relabel` | Prometheus' choice of targets |
 //! | `policies` | NetworkPolicies that cut off a whole workload |
+//! | `ambient` | probes that NetworkPolicies do not admit, and policies without their waypoint |
 //! | `findings` | simulates the calls, and plans their fixes |
 
 mod address;
+mod ambient;
 mod answer_text;
 mod call;
 mod chart;
@@ -76,6 +78,7 @@ pub fn analyze(
     calls.extend(routes::find_calls(&chart, index, &mut report));
     call::add_user_ids(&chart, index, &mut calls);
     policies::report_cut_lifelines(&chart, index, &calls, &mut report);
+    ambient::report_findings(&chart, index, &mut report);
     if chart.workloads.is_empty() && calls.is_empty() && !report.has_findings() && !report.has_gap(GapKind::Gateway) {
         return Err(CommandError::input(anyhow!(
             "cannot analyze the manifests: they have no workload with pods, and imply no call; \

@@ -9,6 +9,7 @@ mod coverage;
 mod fixes;
 mod groups;
 mod guard;
+mod migration;
 mod network_policies;
 mod restarts;
 mod review;
@@ -18,6 +19,7 @@ mod strict_text;
 
 pub use calls::{CallsOptions, impact_on_calls};
 pub use guard::{FailingEffect, ImpactGuard};
+pub use migration::Change;
 pub use network_policies::impact_of_default_deny;
 
 use super::AnswerFormat;
@@ -84,12 +86,12 @@ struct ImpactInput {
 
 /// Writes the impact of a change.
 pub async fn impact(
-    manifests: &Manifests,
+    change: Change<'_>,
     options: &ImpactOptions,
     out: &mut (impl Write + ?Sized),
 ) -> Result<GuardStatus, CommandError> {
     let input = read_input(&options.source, &options.namespace).await?;
-    let (answer, coverage, status) = change::evaluate_change(input, manifests, &options.guard)?;
+    let (answer, coverage, status) = change::evaluate_change(input, change, &options.guard)?;
     let text = || answer_text::full_text(&answer, &coverage, options.columns);
     write_answer(status, options.format, || answer.to_line(), text, out)
 }
@@ -129,7 +131,7 @@ pub(super) async fn impact_of_text(
     let mut manifests = Manifests::default();
     manifests.add_text(&FactsLocation::Stdin, text, namespace, &source.istio).map_err(CommandError::input)?;
     let input = read_input(source, &ReadOptions::default().namespace).await?;
-    Ok(change::evaluate_change(input, &manifests, &ImpactGuard::default())?.0)
+    Ok(change::evaluate_change(input, Change { manifests: &manifests, ambient: None }, &ImpactGuard::default())?.0)
 }
 
 async fn read_input(source: &ImpactSource, namespace: &str) -> Result<ImpactInput, CommandError> {

@@ -40,6 +40,7 @@ use std::io::Write;
 use tracer_api::{
     Code, Conclusion, Coverage, FixReport, GuardStatus, PodPlaces, Problem, ProblemState, VERSION, WhyAnswer,
 };
+use tracer_istio::verdict::Cause;
 use tracer_istio::verdict::Class;
 use tracer_program::exit::{CommandError, keep_result};
 use tracer_system::clock;
@@ -156,7 +157,11 @@ async fn find_answer(
         // The silence after the last record may be that of the source.
         now = now.min(result.state.spans.whole().map_or(now, |read| read.until));
     }
-    let is_shown = |problem: &Problem| *all || problem.traffic == "app";
+    // Dropped probes take the pod's traffic away, or restart it.
+    let is_shown = |problem: &Problem| {
+        let mut causes = [&problem.cause].into_iter().chain(problem.candidates.iter().map(|own| &own.cause)).flatten();
+        *all || problem.traffic == "app" || causes.any(|cause| cause == Cause::ProbeAddress.code())
+    };
     let watch = gaps::watch_clients(&result, &subject, source, question, now);
     let (troubles, hidden): (Vec<_>, Vec<_>) = result.flows.problems(&watch).into_iter().partition(is_shown);
     let (flows, application_flows) = result.flows.count();

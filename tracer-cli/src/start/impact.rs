@@ -5,7 +5,7 @@ use super::sources::{copy_joined_pipes, decode_batch, find_facts, is_remote, nam
 use crate::cli::{FactsArgs, GlobalArgs, ImpactArgs};
 use crate::command::facts::ClusterSnapshot;
 use crate::command::impact::{
-    CallsOptions, ConnectionSource, ImpactGuard, ImpactOptions, ImpactSource, impact, impact_of_default_deny,
+    CallsOptions, Change, ConnectionSource, ImpactGuard, ImpactOptions, ImpactSource, impact, impact_of_default_deny,
     impact_of_strict, impact_on_calls,
 };
 use anyhow::anyhow;
@@ -20,6 +20,7 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<GuardS
         filename,
         recursive,
         delete,
+        ambient,
         strict,
         network_policies,
         fail_on,
@@ -57,7 +58,7 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<GuardS
     manifests.delete_all(&delete, &read_options.namespace, &istio).map_err(CommandError::input)?;
     manifests.read(&filename, &read_options, &istio).map_err(CommandError::input)?;
     let guard = ImpactGuard { fail_on, allowed: gaps.allow_gaps };
-    let out = &mut stdout(global);
+    let (out, change) = (&mut stdout(global), Change { manifests: &manifests, ambient: ambient.as_deref() });
     if !calls.is_empty() {
         if has_recording {
             tracing::warn!(
@@ -72,11 +73,14 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<GuardS
         let facts = block_on(ClusterSnapshot::read_with(source, &read_options, istio))?;
         let names = calls.iter().map(|path| tracer_text::message(&path.to_string_lossy()).into_owned());
         let files = names.zip(files).map(|(name, file)| Ok((name, decode_batch(file)?)));
-        return impact_on_calls(facts, &manifests, files, options, out);
+        return impact_on_calls(facts, change, files, options, out);
     }
+    // Manifests have no traffic, and the objects alone show much of a migration.
+    let names_daemons = nodes.all_nodes || is_remote(&nodes.kube, &source.socket, global) || source.socket.exists();
+    let is_offline = ambient.is_some() && !facts.is_empty() && has_daemons && !names_daemons;
     let (facts, own_cluster) = (find_facts(facts, &nodes)?, own_cluster(&nodes.kube));
     let (connections, _pipes) = match inventory {
-        files if files.is_empty() => {
+        files if files.is_empty() && !is_offline => {
             let now = clock::wall();
             let (records, pipes) = copy_joined_pipes(record_source(source, nodes, (since.resolve(now), now), global))?;
             (ConnectionSource::Records(records), pipes)
@@ -92,5 +96,5 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<GuardS
     if strict {
         return block_on(impact_of_strict(&options, out));
     }
-    block_on(impact(&manifests, &options, out))
+    block_on(impact(change, &options, out))
 }

@@ -4,11 +4,11 @@
 
 #![allow(clippy::unnested_or_patterns, reason = "the macro `plugin_policy!` is an or-pattern")]
 
-use super::gateway;
+use super::{gateway, waypoint};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 use tracer_istio::mesh::facts::{
-    ClientTls, ClientTlsMode, DestinationRule, ExportTo, Fact, Labels, MtlsMode, PeerAuthentication, Pod, Service,
+    ClientTls, ClientTlsMode, DestinationRule, ExportTo, Fact, Labels, MtlsMode, PeerAuthentication, Service,
     ServiceEntry, ServiceEntryResolution, ServiceKind, ServicePort, Sidecar, TargetPort, TrafficPolicy, Transport,
 };
 use tracer_istio::mesh::peer_authentication::mode_name;
@@ -43,12 +43,17 @@ pub(super) fn diff_objects(before: &Fact, after: &Fact) -> Option<ObjectPatch> {
         | (Fact::GRPCRoute(before), Fact::GRPCRoute(after))
         | (Fact::TCPRoute(before), Fact::TCPRoute(after))
         | (Fact::TLSRoute(before), Fact::TLSRoute(after)) => Some(gateway::diff_routes(before, after)),
-        (Fact::Pod(before), Fact::Pod(after)) => Some(diff_pods(before, after)),
+        (Fact::Pod(before), Fact::Pod(after)) => Some(waypoint::diff_labels(&before.labels, &after.labels)),
+        (Fact::Namespace(before), Fact::Namespace(after)) => Some(waypoint::diff_labels(&before.labels, &after.labels)),
+        (Fact::AuthorizationPolicy(before), Fact::AuthorizationPolicy(after)) => waypoint::diff_policies(before, after),
+        (Fact::RequestAuthentication(_), Fact::RequestAuthentication(after)) => {
+            Some(waypoint::attach_authentication(after))
+        }
         _ => None,
     }
 }
 
-fn merge_patch(fields: Value) -> ObjectPatch {
+pub(super) fn merge_patch(fields: Value) -> ObjectPatch {
     ObjectPatch { merge: fields.clone(), fields, operations: Vec::new() }
 }
 
@@ -64,6 +69,10 @@ fn diff_services(before: &Service, after: &Service) -> ObjectPatch {
     let mut metadata = json!({});
     if let (Some(to), true) = (&after.export_to, after.export_to != before.export_to) {
         metadata["metadata"] = export_annotation(to);
+    }
+    let labels = waypoint::diff_service_labels(before, after);
+    if !labels.is_null() {
+        metadata["metadata"]["labels"] = labels;
     }
     let (mut ports, mut operations, mut by_index) = (Vec::new(), Vec::new(), false);
     for (index, port) in after.ports.iter().enumerate() {
@@ -198,14 +207,6 @@ fn diff_sidecars(before: &Sidecar, after: &Sidecar) -> ObjectPatch {
     ObjectPatch { fields: json!({"spec": {"egress": egress}}), merge: Value::Null, operations }
 }
 
-/// Compares two pods. The labels are the only fields of a running pod that a fix changes.
-fn diff_pods(before: &Pod, after: &Pod) -> ObjectPatch {
-    let is_known = |labels: &Labels, (key, value): &(Name, Name)| labels.get(key) == Some(value);
-    let changed = after.labels.iter().filter(|label| !is_known(&before.labels, label));
-    let labels: Value = changed.map(|(key, value)| (key.to_string(), value.as_str())).collect();
-    merge_patch(json!({"metadata": {"labels": labels}}))
-}
-
 pub(super) fn test_operation(path: &str, value: &Value) -> Value {
     json!({"op": "test", "path": path, "value": value})
 }
@@ -229,6 +230,8 @@ pub(super) fn new_object(fact: &Fact) -> Option<Value> {
         Fact::ServiceEntry(entry) => new_service_entry(entry),
         Fact::NetworkPolicy(policy) => super::network_policy::new_network_policy(policy),
         Fact::ReferenceGrant(grant) => gateway::new_reference_grant(grant),
+        Fact::Gateway(gateway) => waypoint::new_gateway(gateway),
+        Fact::AuthorizationPolicy(policy) => waypoint::new_policy(policy)?,
         Fact::Namespace(_)
         | Fact::Node(_)
         | Fact::Pod(_)
@@ -243,7 +246,6 @@ pub(super) fn new_object(fact: &Fact) -> Option<Value> {
         | Fact::TCPRoute(_)
         | Fact::TLSRoute(_)
         | Fact::RequestAuthentication(_)
-        | Fact::AuthorizationPolicy(_)
         | Fact::EnvoyFilter(_)
         | Fact::WasmPlugin(_)
         | Fact::TrafficExtension(_)
@@ -251,7 +253,6 @@ pub(super) fn new_object(fact: &Fact) -> Option<Value> {
         | Fact::ProxyConfig(_)
         | tracer_istio::plugin_policy!(Fact(_))
         | Fact::IstioGateway(_)
-        | Fact::Gateway(_)
         | Fact::GatewayClass(_)
         | Fact::Ingress(_)
         | Fact::Secret(_)
@@ -377,7 +378,7 @@ fn new_service_entry(entry: &ServiceEntry) -> Value {
     body
 }
 
-fn labels_to_json(labels: &Labels) -> Value {
+pub(super) fn labels_to_json(labels: &Labels) -> Value {
     labels.iter().map(|(key, value)| (key.to_string(), value.as_str())).collect()
 }
 

@@ -30,6 +30,8 @@ pub enum FixStep {
         method: Name,
         patch: Value,
     },
+    /// Waits for the pod of a new waypoint. Calls to it would fail until then.
+    AwaitWaypoint(ObjectRef),
     /// Shows the EndpointSlices of a Service for three seconds. `kubectl wait` would fail until a slice exists.
     WatchEndpoints(ObjectRef),
     /// Makes istiod push a Service again. istiod chooses plaintext for a headless port without endpoints, and does not
@@ -108,8 +110,17 @@ impl Plan {
             }
             FixStep::Patch { kind, object, method, patch } => {
                 let patch = super::sort_fields(patch.clone()).to_string();
+                let object = if kind == "namespace" { shell_word(&object.name).to_string() } else { name(object) };
                 let [kind, method, patch] = [kind, method, &*patch].map(shell_word);
-                format!("{rollouts}kubectl{flags} patch {kind} {} --type {method} --patch {patch}", name(object))
+                format!("{rollouts}kubectl{flags} patch {kind} {object} --type {method} --patch {patch}")
+            }
+            FixStep::AwaitWaypoint(gateway) => {
+                let name = name(gateway);
+                let ready = format!("kubectl{flags} rollout status deployment {name} --timeout 5m");
+                rollouts.extend([&ready, " && "]);
+                format!(
+                    "kubectl{flags} wait gateways.gateway.networking.k8s.io {name} --for condition=Programmed --timeout 5m"
+                )
             }
             FixStep::WatchEndpoints(service) => format!(
                 "kubectl{flags} get endpointslices {} --selector {} --watch --request-timeout 3s",

@@ -5,12 +5,13 @@
 
 use super::{init_container, late_facts};
 use crate::evidence::{Evidence, EvidenceList, arrival_port};
-use crate::flow::{FirstBytes, FlowView, LegSocket, PROXY_ID, SocketRole};
+use crate::flow::{FirstBytes, FlowView, LegSocket, PROXY_ID, SocketRole, is_nodes_own_client};
 use crate::socket::{Payload, Socket};
 use smallvec::SmallVec;
 use std::net::IpAddr;
 use tracer_istio::mesh::authorization;
-use tracer_istio::mesh::facts::{Attribute, Enrolment, Pod, VirtualService};
+use tracer_istio::mesh::enrolment::is_labelled;
+use tracer_istio::mesh::facts::{AmbientCapture, Attribute, Enrolment, Pod, VirtualService};
 use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::mesh::xds::cluster::ClusterSni;
 use tracer_istio::net::{Endpoint, HBONE_PORT, Ktime, Name};
@@ -74,6 +75,8 @@ pub(super) fn from_source(
     let circumstances = Circumstances {
         through_gateways: false,
         outdated_ztunnel: pod.is_some_and(|pod| is_ambient(pod)) && upstream.is_some_and(skips_tunnel),
+        lost_at_source: pod.is_some_and(|pod| is_redirection_expected(index, pod)) && has_left_directly(flow, client),
+        lost_at_destination: is_accepted_directly(index, flow, as_of),
         by_dns_proxy: flow.root.server.as_ref().map(|server| server.role == SocketRole::Dns),
         forwarded_by_node: false,
         tunnel_to_gone_pod: upstream.filter(is_to_gone_pod).map(|to| to.ip),
@@ -119,15 +122,69 @@ pub(super) fn from_destination(index: &Index, flow: &FlowView<'_>, evidence: &Ev
     // from a node port. For pods outside ambient mode, `forwarded_by_node` has no effect.
     let forwarded_by_node = matches!(index.address_owner(client_ip, as_of), AddressOwner::Node(_));
     let by_tunnel = is_tunnelled || port == Some(HBONE_PORT);
-    let circumstances = Circumstances { outdated_ztunnel: !by_tunnel, forwarded_by_node, ..Circumstances::default() };
+    let lost_at_destination = is_accepted_directly(index, flow, as_of);
+    let usual = Circumstances {
+        outdated_ztunnel: !by_tunnel,
+        forwarded_by_node,
+        lost_at_destination,
+        ..Circumstances::default()
+    };
+    // Plaintext from a pod in ambient mode comes from an outdated ztunnel, or has bypassed it.
+    let may_be_lost = !by_tunnel
+        && client_pod.is_some_and(|pod| is_ambient(pod))
+        && index.pod_at(pod_ip, as_of).is_some_and(|pod| is_ambient(pod));
+    let lost = may_be_lost.then_some(Circumstances { lost_at_source: true, ..usual });
     for to in possible_destinations(index, arrived) {
         for uid in [app_uid].into_iter().chain(proxy_uid.map(Some)) {
             for sends in [&sends].into_iter().chain(&to_cluster_host) {
-                calls.push(Call { from: from.clone(), to, sends: sends.clone(), uid, request: None, circumstances });
+                for circumstances in [usual].into_iter().chain(lost) {
+                    calls.push(Call {
+                        from: from.clone(),
+                        to,
+                        sends: sends.clone(),
+                        uid,
+                        request: None,
+                        circumstances,
+                    });
+                }
             }
         }
     }
     calls
+}
+
+/// istio-cni removes the redirection after the label, and the annotation last.
+fn is_redirection_expected(index: &Index, pod: &Pod) -> bool {
+    is_ambient(pod) && is_labelled(index, pod) && !pod.is_terminating()
+}
+
+/// Returns whether the client's connection was established, and all its sockets show that no proxy accepted it.
+fn has_left_directly(flow: &FlowView<'_>, client: &LegSocket) -> bool {
+    let is_redirected = |server: &LegSocket| matches!(server.role, SocketRole::Capture | SocketRole::Dns);
+    client.established_at.is_some()
+        && client.lookalike.is_none()
+        && is_seen_whole(flow)
+        && !flow.root.server.as_ref().is_some_and(is_redirected)
+}
+
+/// Returns whether the application of a pod in ambient mode has accepted a connection that did not come from its
+/// ztunnel, from its node or from itself.
+fn is_accepted_directly(index: &Index, flow: &FlowView<'_>, as_of: Ktime) -> bool {
+    let server = flow.hop().and_then(|hop| hop.server.as_ref());
+    let Some(LegSocket { socket, .. }) = server.filter(|own| own.role == SocketRole::Accepted) else { return false };
+    let is_captured = |pod: &Pod| {
+        matches!(*pod.enrolment, Enrolment::Ambient(AmbientCapture { inbound: true, .. }))
+            && is_redirection_expected(index, pod)
+            && !pod.ips.contains(&socket.remote.ip)
+    };
+    !flow.is_from_tunnel
+        && !is_nodes_own_client(socket.remote.ip)
+        && is_seen_whole(flow)
+        && index.pod_at(socket.local.ip, as_of).is_some_and(|pod| is_captured(pod))
+}
+
+fn is_seen_whole(flow: &FlowView<'_>) -> bool {
+    flow.events_lost == 0 && !flow.is_adopted() && !flow.may_lack_sockets()
 }
 
 /// Returns the client's address, and the address and port at which its connection arrived. The port may be unknown.

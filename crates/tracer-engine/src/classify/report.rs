@@ -19,8 +19,7 @@ use std::sync::Arc;
 use tracer_istio::explain::find_revision_caveat;
 use tracer_istio::mesh::facts::{Enrolment, ObjectKey, Pod};
 use tracer_istio::mesh::index::{AddressOwner, Index};
-use tracer_istio::net::ZTUNNEL_MARK;
-use tracer_istio::net::{Endpoint, Ktime, Name};
+use tracer_istio::net::{Endpoint, HBONE_PORT, INBOUND_PORT, Ktime, Name, ZTUNNEL_MARK};
 use tracer_istio::party::{called_party, chosen_service, party};
 use tracer_istio::verdict::{Basis, CandidateReason, Cause, Causes, Class, Reason, Security, Symptom, Verdict};
 use tracer_istio::walk::outcome::{Call, Component};
@@ -79,14 +78,21 @@ impl Classification {
         remaining: &Candidates<'_>,
     ) -> Self {
         let root_kind = root_kind(flow);
+        let (symptom, finding) = symptom(evidence, remaining).unzip();
+        let line =
+            |text: &str| EvidenceLine { kind: EvidenceKind::Bypass, leg: root_kind, text: text.to_owned().into() };
         Self {
             ended_at: end_component(&verdict, evidence, remaining),
-            symptom: symptom(evidence, remaining),
+            symptom,
             verdict,
             reporter,
             scope: scope(flow),
             service: chosen_service(index, remaining.iter().map(|candidate| candidate.outcome)),
-            evidence: evidence.iter().map(|piece| piece.to_line(root_kind)).collect(),
+            evidence: evidence
+                .iter()
+                .map(|piece| piece.to_line(root_kind))
+                .chain(finding.flatten().map(line))
+                .collect(),
             failure: None,
             has_error_answer: false,
             gateway_pod: None,
@@ -337,17 +343,25 @@ pub(crate) fn unmatched_syn_record(
     })
 }
 
-/// Returns whether `port` is the sidecar's inbound port, to which the pod's inbound connections are redirected. If
-/// nothing listens on this port, the sidecar is not running.
+/// Returns whether the pod's proxy must listen on `port`, as on the one to which inbound connections are redirected.
 fn is_inbound_port(pod: &Pod, port: u16) -> bool {
-    matches!(&*pod.enrolment, Enrolment::Sidecar(proxy) if proxy.capture.inbound_port == port)
+    match &*pod.enrolment {
+        Enrolment::Sidecar(proxy) => proxy.capture.inbound_port == port,
+        Enrolment::Ambient(_) => [INBOUND_PORT, HBONE_PORT].contains(&port),
+        Enrolment::Gateway | Enrolment::None => false,
+    }
 }
 
-/// Returns the flow's symptom. A flow can have a symptom only if all remaining candidates reach the destination's
-/// application.
-fn symptom(evidence: &EvidenceList<'_>, remaining: &Candidates<'_>) -> Option<Symptom> {
-    let is_delivered = !remaining.is_empty() && remaining.iter().all(CandidateOutcome::is_delivered);
-    (is_delivered && has_non_http_answer(evidence)).then_some(Symptom::AnswerNotHttp)
+/// Returns the flow's symptom, and the text of the finding behind it. A flow can have a symptom only if all remaining
+/// candidates reach the destination's application.
+fn symptom<'o>(evidence: &EvidenceList<'_>, remaining: &Candidates<'o>) -> Option<(Symptom, Option<&'o str>)> {
+    let first = remaining.first().filter(|_| remaining.iter().all(CandidateOutcome::is_delivered))?;
+    if has_non_http_answer(evidence) {
+        return Some((Symptom::AnswerNotHttp, None));
+    }
+    let (symptom, text) = first.outcome.finding()?;
+    let has_same = |other: &CandidateOutcome<'_>| other.outcome.finding().is_some_and(|(own, _)| own == symptom);
+    remaining.iter().all(has_same).then_some((symptom, Some(text)))
 }
 
 /// Returns the reasons and causes of the simulated outcomes, without the deviations from them.

@@ -7,14 +7,14 @@ use super::finding::{Finding, Time};
 use super::sign::Sign;
 use crate::flow::Side;
 use crate::record::LegKind;
-use crate::socket::{AnswerError, ResponseBody};
+use crate::socket::{AnswerError, ConnectError, ResponseBody};
 use std::sync::Arc;
 use std::time::Duration;
 use tracer_istio::limits::{self, Shutdown};
-use tracer_istio::mesh::facts::Pod;
+use tracer_istio::mesh::facts::{Enrolment, Pod};
 use tracer_istio::mesh::network_policy::find_cut_lifelines;
 use tracer_istio::mesh::push::MAX_REMOVAL_DELAY;
-use tracer_istio::net::Ktime;
+use tracer_istio::net::{HBONE_PORT, Ktime};
 use tracer_istio::timeline::{PodEvent, PodEventKind};
 use tracer_istio::verdict::{Cause, Reason};
 use tracer_istio::walk::outcome::Component;
@@ -132,6 +132,13 @@ fn crashed(case: &Case<'_>) -> Option<Finding> {
         })?;
     let ended_at = if exit.is_proxy() { Component::DestinationProxy } else { Component::Application };
     let clue = clue_of(case, &event.pod);
+    // ztunnel keeps listening in a pod whose containers have exited.
+    let is_to_ztunnel = |own: Related<'_>| {
+        own.clue.peer.port == HBONE_PORT && own.clue.kind == ClueKind::ConnectFailed(ConnectError::Refused)
+    };
+    if matches!(*event.pod.enrolment, Enrolment::Ambient(_)) && clue.is_some_and(is_to_ztunnel) {
+        return None;
+    }
     let finding = Finding::new(Reason::ServerCrashed, ended_at).cause(exit.is_oom_killed().then_some(Cause::OomKilled));
     let finding = finding.at_pod(Some(&event.pod)).shown_by(clue).say(describe_exit(event));
     Some(Finding { is_inferred: clue.is_none() && case.called_pod.is_none(), ..finding })

@@ -6,6 +6,7 @@ use super::finding::{Finding, Time};
 use super::lifecycle;
 use super::sign::Vantage;
 use crate::record::LegKind;
+use tracer_istio::net::HBONE_PORT;
 use tracer_istio::verdict::{Cause, Reason};
 use tracer_istio::walk::outcome::Component;
 
@@ -19,6 +20,8 @@ pub(super) fn state_lost(case: &Case<'_>) -> Finding {
 
 /// A segment of this size fits into the smallest MTU that IP allows.
 const SMALL_SEGMENT: u32 = 500;
+/// The size of a PING of HTTP/2 in a record of TLS 1.3.
+const TUNNEL_PING: u32 = 39;
 /// If the peer repeats its own payload this often, it does not even get our acknowledgements.
 const UNHEARD_REPEATS: u8 = 3;
 /// An answer within this many milliseconds shows that its receiver was alive just before.
@@ -33,6 +36,10 @@ pub(super) fn explain_stall(case: &Case<'_>) -> Option<Finding> {
     let Some(stall) = seen.stall else {
         return Some(lost.cause(Cause::PeerSilent).say(format!("{name} did not answer TCP's keep-alive probes.")));
     };
+    // An idle tunnel outlives the pod at its other end, and its PING is no request.
+    if [seen.socket.local.port, seen.socket.remote.port].contains(&HBONE_PORT) && stall.unacknowledged == TUNNEL_PING {
+        return None;
+    }
     let is_heard = stall.heard > 0 || case.known.clues.has_connected_since(peer_ip, seen.at);
     let is_at_server = seen.vantage != Vantage::Source;
     let follows_request = is_at_server

@@ -7,7 +7,7 @@
 use super::leg::Side;
 use crate::socket::{Direction, Payload, Socket, SocketChange, SocketOwner, Transparency};
 use smallvec::SmallVec;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use tracer_istio::net::ZTUNNEL_MARK;
 use tracer_istio::net::{CgroupId, DNS_PROXY_PORT, HBONE_PORT, INBOUND_PORT, OUTBOUND_PORT};
 use tracer_istio::verdict::sidecar_address::SIDECAR_ADDRESSES;
@@ -56,12 +56,6 @@ pub struct ProxySettings {
 /// Istio's default for the proxy's user ID and group ID.
 pub const PROXY_ID: u32 = 1337;
 
-/// The source addresses that istio-cni gives to a node's own connections to its ambient pods, such as the kubelet's
-/// health checks (`HostProbeSNATIP` and `HostProbeSNATIPV6` of `cni/pkg/config`). These connections bypass ztunnel.
-const NODES_OWN_CLIENTS: [IpAddr; 2] = [
-    IpAddr::V4(Ipv4Addr::new(169, 254, 7, 127)),
-    IpAddr::V6(Ipv6Addr::new(0xfd16, 0x9254, 0x7127, 0x1337, 0xffff, 0xffff, 0xffff, 0xffff)),
-];
 /// The first port of the kernel's default ephemeral range. If a connection was open before the tracer started, the side
 /// with an ephemeral port is usually the client.
 const FIRST_EPHEMERAL: u16 = 32_768;
@@ -216,7 +210,7 @@ pub fn is_inbound_passthrough(ip: IpAddr) -> bool {
 
 /// Returns whether this is the client address that an ambient pod sees when the pod's own node connects to the pod.
 pub fn is_nodes_own_client(ip: IpAddr) -> bool {
-    NODES_OWN_CLIENTS.contains(&ip)
+    tracer_istio::net::PROBE_ADDRESSES.contains(&ip)
 }
 
 fn is_loopback(ip: IpAddr) -> bool {

@@ -1,6 +1,7 @@
 //! The texts for one case. Unlike the general texts of a verdict, they name the object at fault, and only the causes
 //! and remedies that the facts allow. The remedy for a repaired call describes its patch.
 
+mod ambient;
 mod backends;
 mod changes;
 mod denials;
@@ -92,6 +93,9 @@ pub(super) fn describe_case(
         return CaseTexts { remedy: stall, ..CaseTexts::default() };
     };
     let context = FixContext { evidence, ..FixContext::new(index, call, outcome, as_of) };
+    if let Some(texts) = cause.and_then(|cause| ambient::describe(&context, reason, cause)) {
+        return texts;
+    }
     let texts = match (reason, cause) {
         (
             _,

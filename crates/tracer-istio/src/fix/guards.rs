@@ -11,7 +11,7 @@ use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::RegistryService;
 use crate::mesh::request::MaybeMatch;
 use crate::mesh::request_authentication::{self, TokenCheck};
-use crate::mesh::waypoint::{Waypoint, WaypointScope, WaypointState, find_service_waypoint};
+use crate::mesh::waypoint::{Waypoint, WaypointState, find_attached, find_service_waypoint};
 use crate::net::{Endpoint, Ktime, Name};
 use std::fmt;
 use std::net::IpAddr;
@@ -51,21 +51,10 @@ impl<'a> Guard<'a> {
         let (index, as_of) = (stand_in.index, stand_in.as_of);
         let scope = match &waypoint.state {
             WaypointState::Ready(pods) => ProxyScope::new(index, pods.first()?, as_of),
-            WaypointState::PodUnknown | WaypointState::NotReady => stand_in,
-            WaypointState::Missing => return None,
+            WaypointState::PodUnknown | WaypointState::NotReady | WaypointState::Doubtful => stand_in,
+            WaypointState::Ignored(_) => return None,
         };
-        let own = WaypointScope::new(&waypoint.key, scope);
-        let mut namespaces = own.policy_namespaces(service).to_vec();
-        if !namespaces.contains(&&waypoint.key.namespace) {
-            namespaces.push(&waypoint.key.namespace);
-        }
-        let policies = namespaces.iter().flat_map(|namespace| index.authorization_policies(namespace));
-        let policies =
-            policies.filter(|policy| !policy.dry_run && own.is_target(&policy.key, &policy.targets, service));
-        let tokens = namespaces.iter().flat_map(|namespace| index.request_authentications(namespace));
-        let tokens =
-            tokens.filter(|policy| !policy.rules.is_empty() && own.is_target(&policy.key, &policy.targets, service));
-        let (policies, authentications) = (policies.map(AsRef::as_ref).collect(), tokens.map(AsRef::as_ref).collect());
+        let (policies, authentications) = find_attached(index, scope.mesh, Some(&waypoint.key), service);
         Some(Self { scope, policies, authentications, at_waypoint: true })
     }
 

@@ -6,7 +6,6 @@
 use super::context::find_unused_key;
 use super::selectors::{WorkloadLabels, is_kept, selects_other_workloads};
 use super::{Proposal, ProposedObject, RejectedCall, Weakening};
-use crate::mesh::endpoint_controller::change_slices;
 use crate::mesh::facts::{
     Fact, Kind, LabelExpression, LabelOperator, LabelSelector, Labels, NetworkPeer, NetworkPolicy, NetworkPort,
     NetworkRule, ObjectKey, Pod, PolicyDirection,
@@ -15,12 +14,13 @@ use crate::mesh::index::{Index, Trial};
 use crate::mesh::network_policy::{
     Lifeline, NAMESPACE_NAME_LABEL, SideCheck, WireConnection, WireEnd, find_cut_lifelines,
 };
-use crate::net::{HBONE_PORT, Ktime, Name};
+use crate::net::{HBONE_PORT, Ktime, Name, PROBE_ADDRESSES};
 use crate::predict::predict_from;
 use crate::verdict::{Cause, Class, Reason, Verdict};
 use crate::walk::outcome::{Call, ClientBytes, MaybeKnown, Outcome, Outcomes};
 use crate::walk::{find_wire_connections, walk_mesh};
 use std::cmp::Reverse;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// The largest number of policies for one call. A call through a waypoint to one workload needs at most four.
@@ -87,11 +87,9 @@ pub(super) fn complete(trial: &mut Trial<'_>, mut proposal: Proposal, call: &Cal
     if trial.may_have_network_policies() {
         let mut trial = trial.nested();
         for object in &proposal {
-            let slices =
-                if let Fact::Service(service) = &object.fact { change_slices(&trial, service) } else { Vec::new() };
-            trial.apply(as_of, &object.fact);
-            for slice in slices {
-                trial.apply(as_of, &Fact::EndpointSlice(slice));
+            let companions = object.find_companions(&trial, as_of);
+            for fact in [&object.fact].into_iter().chain(&companions) {
+                trial.apply(as_of, fact);
             }
         }
         let limit = proposal.len() + MAX_POLICIES;
@@ -144,20 +142,19 @@ pub(super) fn admit(index: &Index, connection: &WireConnection, side: &SideCheck
     let isolating = side.policies.iter().filter(|policy| !policy.is_partial);
     let pods = isolating.map(|policy| intersect(&own.selector, &policy.pods)).min_by_key(count_conditions)?;
     let own_name = own.describe(pod);
-    let (peer, peer_name, stem) = match connection.subject_and_peer(direction).1 {
+    let block = |ip: IpAddr| NetworkPeer::Block { cidr: ip.into(), except: Vec::new() };
+    let (peers, peer_name, stem) = match connection.subject_and_peer(direction).1 {
+        _ if side.misses_probes() => (PROBE_ADDRESSES.map(block).into(), "its node".to_owned(), "kubelet".to_owned()),
         WireEnd::Pod(other, _) if !other.host_network => {
             let found = WorkloadSelector::find(index, other)?;
-            (found.to_peer(other, namespace), found.describe(other), other.workload.name.to_string())
+            (vec![found.to_peer(other, namespace)], found.describe(other), other.workload.name.to_string())
         }
-        WireEnd::Outside(ip) => {
-            (NetworkPeer::Block { cidr: (*ip).into(), except: Vec::new() }, ip.to_string(), ip.to_string())
-        }
+        WireEnd::Outside(ip) => (vec![block(*ip)], ip.to_string(), ip.to_string()),
         // No rule for such a peer works with every network plugin.
         _ => return None,
     };
     let (port, own_stem) = (connection.port, &pod.workload.name);
-    let rules =
-        Some(vec![NetworkRule { peers: vec![peer], ports: vec![NetworkPort::single(connection.transport, port)] }]);
+    let rules = Some(vec![NetworkRule { peers, ports: vec![NetworkPort::single(connection.transport, port)] }]);
     let (stem, ingress, egress, from, to) = match direction {
         PolicyDirection::Egress => (format!("{own_stem}-to-{stem}"), None, rules, own_name, peer_name),
         PolicyDirection::Ingress => (format!("{own_stem}-from-{stem}"), rules, None, peer_name, own_name),

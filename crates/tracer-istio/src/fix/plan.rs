@@ -8,7 +8,6 @@ use super::restart::KeptConnection;
 use super::side_effects::{SideEffect, find_side_effects};
 use super::typical_calls::{find_changed_ports, find_typical_calls};
 use super::{ObjectChange, Proposal, ProposedObject, RejectedCall, Repair, Weakening, choose_outcome};
-use crate::mesh::endpoint_controller::change_slices;
 use crate::mesh::facts::Fact;
 use crate::mesh::index::{Index, Trial};
 use crate::net::Ktime;
@@ -38,23 +37,19 @@ pub(super) struct FixPlan<'i> {
 #[derive(Debug)]
 struct AcceptedObject {
     fact: Fact,
-    /// The EndpointSlices that Kubernetes will write for the object, if it is a Service.
-    slices: Vec<Fact>,
+    /// The objects that controllers will write for it.
+    companions: Vec<Fact>,
     weakens: Vec<Weakening>,
 }
 
 impl AcceptedObject {
-    fn new(index: &Index, ProposedObject { fact, weakens }: ProposedObject) -> Self {
-        let slices = match &fact {
-            Fact::Service(service) => change_slices(index, service),
-            _ => Vec::new(),
-        };
-        let slices = slices.into_iter().map(Fact::EndpointSlice).collect();
-        Self { fact, slices, weakens: weakens.into_iter().collect() }
+    fn new(index: &Index, object: ProposedObject, as_of: Ktime) -> Self {
+        let companions = object.find_companions(index, as_of);
+        Self { fact: object.fact, companions, weakens: object.weakens.into_iter().collect() }
     }
 
     fn facts(&self) -> impl Iterator<Item = &Fact> {
-        [&self.fact].into_iter().chain(&self.slices)
+        [&self.fact].into_iter().chain(&self.companions)
     }
 }
 
@@ -165,7 +160,7 @@ impl<'i> FixPlan<'i> {
         rejected: &[RejectedCall<'_>],
         connections: &[Option<KeptConnection>],
     ) -> (Vec<ObjectChange>, Vec<Option<Repair>>) {
-        let changes = self.objects.iter().map(|AcceptedObject { fact, slices: _, weakens }| ObjectChange {
+        let changes = self.objects.iter().map(|AcceptedObject { fact, companions: _, weakens }| ObjectChange {
             before: self.trial.original(fact),
             after: fact.clone(),
             weakens: weakens.clone(),
@@ -203,7 +198,7 @@ impl<'i> FixPlan<'i> {
         let RejectedCall { call, as_of, .. } = *rejected;
         let context = FixContext::new(&self.trial, last_call, outcome, as_of);
         let objects: Vec<AcceptedObject> =
-            proposal.into_iter().map(|object| AcceptedObject::new(&self.trial, object)).collect();
+            proposal.into_iter().map(|object| AcceptedObject::new(&self.trial, object, as_of)).collect();
         // Typical calls are examples of other calls that the proposal could break.
         let facts: Vec<&Fact> = objects.iter().flat_map(AcceptedObject::facts).collect();
         let mut siblings = find_changed_ports(&self.trial, &facts);
@@ -271,8 +266,8 @@ impl<'i> FixPlan<'i> {
         };
         let accepted = &mut self.objects[index];
         accepted.fact = object.fact;
-        if !object.slices.is_empty() {
-            accepted.slices = object.slices;
+        if !object.companions.is_empty() {
+            accepted.companions = object.companions;
         }
         let new = object.weakens.into_iter().filter(|weakening| !accepted.weakens.contains(weakening));
         let new: Vec<Weakening> = new.collect();

@@ -6,6 +6,7 @@ use super::gateway::propose_at_gateway;
 use super::headless::declare_in_headless_service;
 use super::mutual_tls::{add_tls_mode_label, disable_tls_mode_label, set_client_tls_mode, set_port_mtls_mode};
 use super::routes::{change_called_port, change_inbound_port, declare_in_service_entry, make_service_visible};
+use super::waypoint::{enforce_at_waypoint, let_gateways_use_waypoint, remove_scheme};
 use super::{Proposal, ProposedObject};
 use crate::mesh::facts::{ClientTlsMode, Fact, Manager, MtlsMode};
 use crate::verdict::{Cause, Reason, Security};
@@ -36,6 +37,9 @@ fn propose_for_reason(context: &FixContext<'_>, cause: Option<Cause>) -> Vec<Pro
         (R::MtlsNotTerminated, Some(C::InboundPortExcluded | C::DestinationRule)) => {
             set_client_tls_mode(context, ClientTlsMode::Disable)
         }
+        (_, Some(C::HttpRuleAtZtunnel | C::PeerIsWaypoint)) => enforce_at_waypoint(context),
+        (_, Some(C::GatewaySkipsWaypoint)) => let_gateways_use_waypoint(context),
+        (_, Some(C::PrincipalWithScheme)) => remove_scheme(context),
         // The remaining changes are about the listeners of sidecars, or lower the protection of a public backend.
         _ if !context.outcome.gateways.is_empty() => Vec::new(),
         (R::TlsWithoutMeshCertificate, Some(C::AppTls)) => declare_in_headless_service(context)

@@ -7,6 +7,7 @@
 
 use super::ChangedFacts;
 use crate::mesh::endpoint_controller::write_slices_among;
+use crate::mesh::enrolment::{DATAPLANE_MODE, requests_ambient};
 use crate::mesh::facts::{
     AmbientCapture, Delta, Enrolment, Fact, Gateway, Kind, Labels, ListenerStatus, ObjectKey, Pod, Service,
     ServiceKind, Timestamp, UnreadObject,
@@ -78,9 +79,6 @@ struct StaleServices {
 
 /// Items by their namespace and each of their labels, so that a selector need not try all items.
 struct LabelIndex<T>(HashMap<[Name; 3], Vec<T>>);
-
-/// The label by which a namespace or a pod joins the mesh in ambient mode.
-const DATAPLANE_MODE: &str = "istio.io/dataplane-mode";
 
 impl ChangedFacts<'_> {
     /// Applies a change in addition to the earlier ones. Deleting a namespace deletes all objects in it.
@@ -459,17 +457,6 @@ fn merge_pod(index: &Index, current: &Pod, manifest: &Pod) -> Pod {
 
 fn namespace_labels(index: &Index, name: &Name) -> Labels {
     index.namespace(name).map(|known| known.labels.clone()).unwrap_or_default()
-}
-
-/// Returns whether the labels of a pod and its namespace request ambient mode, by the default settings of istio-cni
-/// (`ambient.enablementSelectors`).
-fn requests_ambient(pod: &Labels, namespace: &Labels) -> bool {
-    let mode = |labels: &Labels| labels.get(DATAPLANE_MODE).cloned().unwrap_or_default();
-    match &*mode(pod) {
-        "ambient" => true,
-        "none" => false,
-        _ => mode(namespace) == "ambient",
-    }
 }
 
 /// Returns how the pod takes part in the mesh after its labels have changed, or `None` if nothing changes.

@@ -12,12 +12,12 @@ use crate::mesh::index::Index;
 use crate::mesh::network_policy::{
     Lifeline, SideCheck, WireConnection, WireEnd, XDS_PORT, find_lifelines, has_dns_cache,
 };
-use crate::net::{Ktime, Name};
+use crate::net::{Ktime, Name, PROBE_ADDRESSES};
 use crate::walk::outcome::Call;
 use ipnet::IpNet;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 /// A default deny for one namespace. Each `usize` is an index into the argument `calls` of [`find_policy_plan`].
@@ -37,11 +37,6 @@ pub struct PolicyPlan {
     pub silent_workloads: Vec<Name>,
 }
 
-/// The addresses from which the kubelet's probes reach an ambient pod (`DefaultHostProbeSNATIP` in istio-cni).
-const AMBIENT_PROBES: [IpAddr; 2] = [
-    IpAddr::V4(Ipv4Addr::new(169, 254, 7, 127)),
-    IpAddr::V6(Ipv6Addr::new(0xfd16, 0x9254, 0x7127, 0x1337, 0xffff, 0xffff, 0xffff, 0xffff)),
-];
 /// The ranges that a rule for the internet leaves out.
 const PRIVATE_RANGES: [&str; 5] = ["10.0.0.0/8", "100.64.0.0/10", "169.254.0.0/16", "172.16.0.0/12", "192.168.0.0/16"];
 const DNS_PORT: u16 = 53;
@@ -235,7 +230,7 @@ impl PlanBuilder<'_> {
 
 /// Returns the rule for the probes of ambient pods. All other probes come from the pod's node, which no policy denies.
 fn probe_rules(pods: &[Arc<Pod>]) -> Vec<NetworkRule> {
-    let peers = AMBIENT_PROBES.map(|ip| block(ip.into(), Vec::new())).into();
+    let peers = PROBE_ADDRESSES.map(|ip| block(ip.into(), Vec::new())).into();
     let has_ambient = pods.iter().any(|pod| matches!(*pod.enrolment, Enrolment::Ambient(_)));
     has_ambient.then(|| NetworkRule { peers, ports: Vec::new() }).into_iter().collect()
 }

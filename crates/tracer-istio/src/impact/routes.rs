@@ -8,7 +8,7 @@ use crate::gateway_calls::{RouteCall, find_route_calls};
 use crate::mesh::facts::{Kind, ObjectKey};
 use crate::mesh::gateway::ObjectField;
 use crate::mesh::gateway::certificate::list_certificates;
-use crate::mesh::gateway::orphans::{Orphan, find_orphans, is_waypoint};
+use crate::mesh::gateway::orphans::{Orphan, find_orphans};
 use crate::mesh::index::Index;
 use crate::net::{Ktime, Name};
 use crate::verdict::{Cause, Class, Reason, Verdict};
@@ -22,8 +22,6 @@ pub struct GatewayState {
     pub orphans: Vec<Orphan>,
     /// The Secrets that the servers use, each with its Gateway.
     pub certificates: Vec<(ObjectField, ObjectKey)>,
-    /// The Gateways that are waypoints.
-    pub waypoints: Vec<ObjectKey>,
 }
 
 /// The derived calls of both states, with their predictions before the change.
@@ -59,8 +57,7 @@ pub struct RouteChange {
 impl GatewayState {
     pub fn new(index: &Index, as_of: Ktime) -> Self {
         let certificates = list_certificates(index, as_of);
-        let waypoints = index.gateways().filter(|own| is_waypoint(index, own)).map(|own| own.key.clone()).collect();
-        Self { calls: find_route_calls(index, as_of), orphans: find_orphans(index, as_of), certificates, waypoints }
+        Self { calls: find_route_calls(index, as_of), orphans: find_orphans(index, as_of), certificates }
     }
 }
 

@@ -31,6 +31,10 @@ impl std::fmt::Display for CaptureBypass {
             CaptureBypass::Excluded(Cause::ProxyUid) => {
                 f.write_str("the proxy's user ID is never captured (istio-init -u)")
             }
+            CaptureBypass::Excluded(Cause::NotCaptured) => {
+                f.write_str("labelled for ambient mode, but without ambient.istio.io/redirection")
+            }
+            CaptureBypass::Excluded(Cause::RedirectionLost) => f.write_str("the pod has lost its redirection"),
             CaptureBypass::Excluded(_) => f.write_str("no capture rules"),
         }
     }

@@ -46,7 +46,7 @@ pub use istio::{
 pub use kubernetes::{
     AmbientCapture, CaptureRules, EndpointSlice, Enrolment, ExportTo, InterceptionMode, NamedPort, Namespace, Node,
     Pod, PodIps, PodTemplate, PodUid, Selection, Service, ServiceKind, ServicePort, SidecarProxy, SliceEndpoint,
-    SlicePort, TargetPort, Transport, Workload,
+    SlicePort, TargetPort, Transport, WaypointLabels, Workload,
 };
 pub(crate) use labels::LabelPairs;
 pub use labels::{LabelExpression, LabelOperator, LabelSelector, Labels};

@@ -13,11 +13,11 @@ pub use lifelines::{
 pub(crate) use lifelines::{XDS_PORT, find_lifelines, has_dns_cache};
 
 use super::facts::{
-    Kind, LabelSelector, Labels, NamedPort, NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, ObjectKey, Pod,
-    PolicyDirection, PortSelection, Transport,
+    Enrolment, Kind, LabelSelector, Labels, NamedPort, NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, ObjectKey,
+    Pod, PolicyDirection, PortSelection, Transport,
 };
 use super::index::{AddressOwner, Index, SelectingPolicies};
-use crate::net::{Endpoint, Ktime, Name};
+use crate::net::{Endpoint, Ktime, Name, PROBE_ADDRESSES};
 use crate::verdict::Cause;
 use ipnet::IpNet;
 use smallvec::SmallVec;
@@ -95,6 +95,8 @@ pub enum PolicyDoubt {
     UnknownPeer,
     UnknownNamespace(Name),
     PartialPolicy(ObjectKey),
+    /// The node's own connection to a pod in ambient mode has this source address, which no rule admits.
+    ProbeAddress(IpAddr),
     /// A policy of another kind may admit what the NetworkPolicies deny.
     PluginPolicy,
 }
@@ -181,7 +183,8 @@ impl WireConnection {
         if policies.is_empty() {
             return SideDecision::NotIsolated;
         }
-        let peer = self.subject_and_peer(direction).1;
+        let probe = self.find_probe_address().filter(|_| direction == PolicyDirection::Ingress).map(WireEnd::Outside);
+        let peer = probe.as_ref().unwrap_or(self.subject_and_peer(direction).1);
         let mut doubt = None;
         for policy in policies {
             if policy.is_partial {
@@ -196,6 +199,9 @@ impl WireConnection {
                 }
             }
         }
+        if let Some(WireEnd::Outside(ip)) = probe {
+            return SideDecision::Doubtful(doubt.unwrap_or(PolicyDoubt::ProbeAddress(ip)));
+        }
         let is_ingress = direction == PolicyDirection::Ingress;
         if is_ingress && !self.by_node_port && peer.node().is_some_and(|node| *node == pod.node && !node.is_empty()) {
             return SideDecision::FromOwnNode;
@@ -205,6 +211,14 @@ impl WireConnection {
         doubt
             .or(self.by_node_port.then_some(PolicyDoubt::NodePort))
             .map_or(SideDecision::Denied, SideDecision::Doubtful)
+    }
+
+    /// Returns the source address that istio-cni gives to this connection, if a node opens it to its own ambient pod.
+    pub fn find_probe_address(&self) -> Option<IpAddr> {
+        let pod = self.to.pod().filter(|pod| matches!(*pod.enrolment, Enrolment::Ambient(_)) && !self.by_node_port)?;
+        let is_own = self.from.node().is_some_and(|node| *node == pod.node && !node.is_empty())
+            || self.from.ip().is_some_and(|ip| PROBE_ADDRESSES.contains(&ip));
+        is_own.then(|| PROBE_ADDRESSES[usize::from(self.to.ip().is_some_and(|ip| ip.is_ipv6()))])
     }
 
     fn match_ports(&self, rule: &NetworkRule) -> RuleMatch {
@@ -370,9 +384,15 @@ impl SideCheck<'_> {
         matches!(self.decision, SideDecision::Denied | SideDecision::Doubtful(_))
     }
 
+    /// Returns whether the policies lack a rule for the address of the kubelet's probes.
+    pub fn misses_probes(&self) -> bool {
+        matches!(self.decision, SideDecision::Doubtful(PolicyDoubt::ProbeAddress(_)))
+    }
+
     pub fn cause(&self) -> Cause {
         match self.direction {
             PolicyDirection::Egress => Cause::PolicyEgress,
+            PolicyDirection::Ingress if self.misses_probes() => Cause::ProbeAddress,
             PolicyDirection::Ingress => Cause::PolicyIngress,
         }
     }

@@ -1,5 +1,6 @@
 //! The service registry: Kubernetes Services and ServiceEntries, merged into one type as in istiod (`model.Service`).
 
+use super::facts::WaypointLabels;
 use super::facts::{
     ExportTo, IstioPort, Labels, Manager, ObjectKey, Pod, Service, ServiceEntry, ServiceEntryLocation,
     ServiceEntryResolution, ServiceKind, ServicePort, TargetPort, Timestamp, Transport, WorkloadEntry,
@@ -31,8 +32,7 @@ pub struct RegistryService {
     /// `selector` of a Service, or `workloadSelector` of a ServiceEntry. Empty if the object has no selector, or a
     /// selector without labels.
     pub selector: Labels,
-    /// The label `istio.io/use-waypoint`, as `name` or `namespace/name`.
-    pub waypoint: Option<Name>,
+    pub waypoint: Option<Box<WaypointLabels>>,
     /// `publishNotReadyAddresses` of a Service. Only `mesh::endpoint_controller` uses it.
     pub publish_not_ready: bool,
     /// The Service has a `trafficDistribution`, or Istio's annotation with the same meaning.

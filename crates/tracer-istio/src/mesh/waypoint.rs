@@ -2,17 +2,28 @@
 //! (`serviceregistry/ambient/waypoints.go`), and the routes and policies that the waypoint applies
 //! (`networking/core/listener_waypoint.go`).
 //!
-//! A waypoint is defined by a `Gateway` of the Gateway API, a kind that mesh-tracer does not read. istiod creates the
-//! waypoint's pods and its Service from the `Gateway`, so this module uses those pods and that Service instead.
+//! A waypoint's `Gateway` decides which addresses it serves. If the facts lack the Gateway, as old tapes do, the labels
+//! of the waypoint's pods stand in for it.
 
-use super::facts::{L4Match, L4Route, Labels, ObjectKey, Pod, PolicyTarget, RouteDestination};
+mod bypass;
+
+pub use bypass::Bypass;
+pub(crate) use bypass::BypassReason;
+
+use super::facts::{
+    AuthorizationPolicy, Kind, L4Match, L4Route, Labels, MeshConfig, ObjectKey, Pod, PolicyTarget,
+    RequestAuthentication, RouteDestination,
+};
+use super::gateway::attachment::admits_namespace;
+use super::gateway::orphans::is_waypoint;
 use super::gateway_api::HostRoutes;
 use super::index::Index;
 use super::protocol::{ListenerProtocol, Protocol};
 use super::proxy_scope::{EgressScope, ProxyScope, is_discovered};
 use super::registry::{RegistryPort, RegistryService, ServiceRegistry};
 use super::xds::routes::{self, HttpRequest, PossibleRoute, RouteAction};
-use crate::net::Name;
+use crate::assumed::is_assumed;
+use crate::net::{HBONE_PORT, Name};
 use smallvec::SmallVec;
 use std::sync::Arc;
 
@@ -39,11 +50,12 @@ pub(crate) enum WaypointState<'a> {
     /// The waypoint's Service has a ready endpoint, but that endpoint's pod is not among the facts. This is normal for
     /// a waypoint on another node if the daemon runs with `--pods node`.
     PodUnknown,
-    /// The waypoint exists, but has no ready pod.
+    /// The waypoint's Gateway has an address, but no pod is ready. ztunnel closes the connection.
     NotReady,
-    /// The waypoint has neither a pod nor a Service, so it does not exist. istiod ignores a label that requests such a
-    /// waypoint (`fetchWaypointForTarget`).
-    Missing,
+    /// No pod is ready, and the Gateway is not among the facts. So it is unknown whether istiod ignores the waypoint.
+    Doubtful,
+    /// istiod ignores the label that requests the waypoint (`fetchWaypointForTarget`).
+    Ignored(BypassReason),
 }
 
 /// The configuration of one waypoint.
@@ -57,19 +69,34 @@ pub(crate) struct WaypointScope<'w, 'a> {
 const USE_WAYPOINT: &str = "istio.io/use-waypoint";
 const USE_WAYPOINT_NAMESPACE: &str = "istio.io/use-waypoint-namespace";
 const WAYPOINT_FOR: &str = "istio.io/waypoint-for";
-const GATEWAY_NAME: &str = "gateway.networking.k8s.io/gateway-name";
+const INGRESS_USE_WAYPOINT: &str = "istio.io/ingress-use-waypoint";
+pub(crate) const GATEWAY_NAME: &str = "gateway.networking.k8s.io/gateway-name";
 /// The GatewayClass of Istio's waypoints.
-const WAYPOINT_CLASS: &str = "istio-waypoint";
+pub(crate) const WAYPOINT_CLASS: &str = "istio-waypoint";
 
-/// Returns the waypoint for connections to the pod's own address (`fetchWaypointForWorkload`). The waypoint's label
-/// `istio.io/waypoint-for` must be `workload` or `all`. The pod of a gateway or waypoint never has a waypoint.
+/// Returns the waypoint for connections to the pod's own address (`fetchWaypointForWorkload`). The pod of a gateway or
+/// waypoint never has one.
 pub(crate) fn find_pod_waypoint<'a>(index: &'a Index, pod: &Pod) -> Option<Waypoint<'a>> {
-    find_waypoint(index, requested_by_pod(index, pod)?, TrafficType::Workload)
+    Some(find_waypoint(index, requested_by_pod(index, pod)?, &pod.key.namespace, TrafficType::Workload))
 }
 
 /// Returns the waypoint for connections to the address of a Service (`fetchWaypointForService`).
 pub(crate) fn find_service_waypoint<'a>(index: &'a Index, service: &RegistryService) -> Option<Waypoint<'a>> {
-    find_waypoint(index, requested_by_service(index, service)?, TrafficType::Service)
+    Some(find_waypoint(index, requested_by_service(index, service)?, &service.key.namespace, TrafficType::Service))
+}
+
+/// Returns the waypoint through which an ingress gateway calls a Service (`ingressUseWaypointFromLabels`).
+pub(crate) fn find_gateway_waypoint<'a>(index: &'a Index, service: &RegistryService) -> Option<Waypoint<'a>> {
+    let by_namespace = || Some(index.namespace(&service.key.namespace)?.labels.get(INGRESS_USE_WAYPOINT)? == "true");
+    let is_wanted = service.waypoint.as_ref().and_then(|labels| labels.for_gateways).or_else(by_namespace)?;
+    is_wanted.then(|| find_service_waypoint(index, service))?
+}
+
+/// Returns a waypoint of the namespace that can take calls to its Services.
+pub(crate) fn find_own_waypoint<'a>(index: &'a Index, namespace: &Name) -> Option<Waypoint<'a>> {
+    let gateways = index.gateways().filter(|own| own.key.namespace == *namespace && is_waypoint(index, own));
+    let waypoints = gateways.map(|own| find_waypoint(index, own.key.clone(), namespace, TrafficType::Service));
+    waypoints.filter(|own| matches!(own.state, WaypointState::Ready(_))).min_by_key(|own| own.key.clone())
 }
 
 fn requested_by_pod(index: &Index, pod: &Pod) -> Option<ObjectKey> {
@@ -80,9 +107,11 @@ fn requested_by_pod(index: &Index, pod: &Pod) -> Option<ObjectKey> {
 
 fn requested_by_service(index: &Index, service: &RegistryService) -> Option<ObjectKey> {
     let namespace = &service.key.namespace;
-    let own = service.waypoint.as_ref().map(|waypoint| match waypoint.split_once('/') {
-        Some((namespace, name)) => ObjectKey { namespace: namespace.into(), name: name.into() },
-        None => ObjectKey { namespace: namespace.clone(), name: waypoint.clone() },
+    let own = service.waypoint.as_ref().and_then(|labels| labels.name.as_ref()).map(|waypoint| {
+        match waypoint.split_once('/') {
+            Some((namespace, name)) => ObjectKey { namespace: namespace.into(), name: name.into() },
+            None => ObjectKey { namespace: namespace.clone(), name: waypoint.clone() },
+        }
     });
     let key = own.or_else(|| requested_by_namespace(index, namespace)).filter(|key| &*key.name != "none")?;
     // A waypoint's own Service has the waypoint's name. Calls to this Service do not go through the waypoint, even if
@@ -105,30 +134,133 @@ fn requested_by_labels(labels: &Labels, namespace: &Name) -> Option<ObjectKey> {
     Some(ObjectKey { namespace: labels.get(USE_WAYPOINT_NAMESPACE).unwrap_or(namespace).clone(), name })
 }
 
-/// Returns the waypoint `key`. Returns `None` if its pods show that it does not serve this kind of traffic.
-fn find_waypoint(index: &Index, key: ObjectKey, traffic: TrafficType) -> Option<Waypoint<'_>> {
+/// Returns the waypoint `key`, as an address in `namespace` requests it.
+fn find_waypoint<'a>(index: &'a Index, key: ObjectKey, namespace: &Name, traffic: TrafficType) -> Waypoint<'a> {
+    let with_state = |state| Waypoint { key: key.clone(), state };
+    let gateway = index.gateway(&key);
+    if let Some(reason) = gateway.and_then(|_| find_refusal(index, &key, None, namespace, traffic)) {
+        return with_state(WaypointState::Ignored(reason));
+    }
     let pods: SmallVec<[_; 2]> = index.pods_in(&key.namespace).filter(|pod| is_pod_of(pod, &key)).collect();
     let is_ready = |pod: &&Arc<Pod>| pod.ready && !pod.gone && !pod.ips.is_empty();
     let ready: SmallVec<[_; 2]> = pods.iter().copied().filter(is_ready).collect();
-    // All pods of a waypoint have the labels of its Gateway, so one pod is enough.
-    if ready.first().or(pods.first()).is_some_and(|pod| !serves(pod, traffic)) {
-        return None;
+    let example = ready.first().or(pods.first()).map(|pod| &***pod);
+    if let Some(reason) = find_refusal(index, &key, example, namespace, traffic) {
+        return with_state(WaypointState::Ignored(reason));
+    }
+    // istiod writes the address when the waypoint gets its first pod, and keeps it (`reportGatewayStatus`). The pod of
+    // a manifest stands for a waypoint that will get one.
+    let is_planned = ready.iter().any(|pod| pod.ips.iter().any(|ip| is_assumed(*ip)));
+    if gateway.is_some_and(|gateway| gateway.addresses.is_empty()) && !is_planned {
+        return with_state(WaypointState::Ignored(BypassReason::NoAddress));
     }
     if !ready.is_empty() {
-        return Some(Waypoint { key, state: WaypointState::Ready(ready) });
+        return with_state(WaypointState::Ready(ready));
     }
     let services = index.services_named(&index.domain().service_host(&key));
     let service = services.iter().find(|service| service.selector.get(GATEWAY_NAME) == Some(&key.name));
     let slices = service.into_iter().flat_map(|service| index.endpoint_slices(&service.key));
     let mut ready_endpoints = slices.flat_map(|slice| &slice.endpoints).filter(|endpoint| endpoint.ready);
-    let state = if ready_endpoints.any(|endpoint| pods.iter().all(|pod| !pod.ips.contains(&endpoint.address))) {
-        WaypointState::PodUnknown
-    } else if !pods.is_empty() || service.is_some() {
-        WaypointState::NotReady
-    } else {
-        WaypointState::Missing
+    with_state(match gateway {
+        _ if ready_endpoints.any(|endpoint| pods.iter().all(|pod| !pod.ips.contains(&endpoint.address))) => {
+            WaypointState::PodUnknown
+        }
+        Some(gateway) if gateway.is_managed => WaypointState::NotReady,
+        Some(_) => WaypointState::PodUnknown,
+        None if !pods.is_empty() || service.is_some() => WaypointState::Doubtful,
+        None => WaypointState::Ignored(BypassReason::Missing),
+    })
+}
+
+/// Returns why the waypoint does not serve this kind of address in `namespace` (`makeWaypointSelector`). `pod` is one
+/// of its pods.
+fn find_refusal(
+    index: &Index,
+    key: &ObjectKey,
+    pod: Option<&Pod>,
+    namespace: &Name,
+    traffic: TrafficType,
+) -> Option<BypassReason> {
+    let Some(gateway) = index.gateway(key) else {
+        return (!serves(pod?.labels.get(WAYPOINT_FOR), traffic)).then_some(BypassReason::WaypointFor);
     };
-    Some(Waypoint { key, state })
+    let listener = gateway.listeners.iter().find(|own| own.protocol == "HBONE" && own.port == HBONE_PORT);
+    if !listener.map_or(key.namespace == *namespace, |own| admits_namespace(index, own, &key.namespace, namespace)) {
+        return Some(BypassReason::AllowedRoutes);
+    }
+    let of_class = || index.gateway_classes().iter().find(|own| own.key.name == gateway.class)?.waypoint_for.as_ref();
+    (!serves(gateway.waypoint_for.as_ref().or_else(of_class), traffic)).then_some(BypassReason::WaypointFor)
+}
+
+/// Returns whether the facts show that a waypoint without a Gateway does not exist.
+pub(crate) fn knows_gateways(index: &Index) -> bool {
+    index.count_objects(Kind::Gateway) > 0
+}
+
+/// Returns the policies with rules that are attached to a waypoint for calls to `service`, or else to the address of a
+/// pod (`ListAuthorizationPolicies`). Without a waypoint, these are the policies that name the Service.
+pub(crate) fn find_attached<'a>(
+    index: &'a Index,
+    mesh: &MeshConfig,
+    waypoint: Option<&ObjectKey>,
+    service: Option<&RegistryService>,
+) -> (Vec<&'a AuthorizationPolicy>, Vec<&'a RequestAuthentication>) {
+    let namespaces = find_policy_namespaces(index, mesh, waypoint, service);
+    let is_own = |key, targets| is_target(mesh, waypoint, (key, targets), service);
+    let policies = namespaces.iter().flat_map(|namespace| index.authorization_policies(namespace));
+    let policies = policies.filter(|policy| !policy.dry_run && is_own(&policy.key, &policy.targets));
+    let tokens = namespaces.iter().flat_map(|namespace| index.request_authentications(namespace));
+    let tokens = tokens.filter(|policy| !policy.rules.is_empty() && is_own(&policy.key, &policy.targets));
+    (policies.map(AsRef::as_ref).collect(), tokens.map(AsRef::as_ref).collect())
+}
+
+fn find_policy_namespaces<'n>(
+    index: &Index,
+    mesh: &'n MeshConfig,
+    waypoint: Option<&'n ObjectKey>,
+    service: Option<&'n RegistryService>,
+) -> SmallVec<[&'n Name; 3]> {
+    let mut namespaces = SmallVec::new();
+    let keys = waypoint.into_iter().chain(service.map(|service| &service.key));
+    for namespace in [&mesh.root_namespace].into_iter().chain(keys.map(|key| &key.namespace)) {
+        if !namespaces.contains(&namespace) && is_discovered(index, mesh, namespace) {
+            namespaces.push(namespace);
+        }
+    }
+    namespaces
+}
+
+/// Returns whether a policy with these `targetRefs` applies to a call (`ShouldAttachPolicy`). A policy without
+/// `targetRefs` never applies to a waypoint.
+fn is_target(
+    mesh: &MeshConfig,
+    waypoint: Option<&ObjectKey>,
+    (policy, targets): (&ObjectKey, &[PolicyTarget]),
+    service: Option<&RegistryService>,
+) -> bool {
+    let names = |key: &ObjectKey, name: &Name| key.namespace == policy.namespace && key.name == *name;
+    let names_service = |registry: ServiceRegistry, name: &Name| {
+        service.is_some_and(|service| service.registry == registry && names(&service.key, name))
+    };
+    targets.iter().any(|target| match target {
+        PolicyTarget::Service(name) => names_service(ServiceRegistry::Kubernetes, name),
+        PolicyTarget::ServiceEntry(name) => names_service(ServiceRegistry::ServiceEntry, name),
+        PolicyTarget::Gateway(name) => waypoint.is_some_and(|key| names(key, name)),
+        PolicyTarget::GatewayClass(name) => {
+            waypoint.is_some() && policy.namespace == mesh.root_namespace && **name == *WAYPOINT_CLASS
+        }
+        PolicyTarget::Other => false,
+    })
+}
+
+impl Waypoint<'_> {
+    /// Returns the service account of the waypoint's pods. istiod names it after the Gateway.
+    pub(crate) fn account(&self) -> &Name {
+        match &self.state {
+            WaypointState::Ready(pods) => pods.first().map_or(&self.key.name, |pod| &pod.template.service_account),
+            _ => &self.key.name,
+        }
+    }
 }
 
 /// Returns whether this pod belongs to the waypoint `key`.
@@ -136,9 +268,9 @@ pub(crate) fn is_pod_of(pod: &Pod, key: &ObjectKey) -> bool {
     pod.key.namespace == key.namespace && pod.labels.get(GATEWAY_NAME) == Some(&key.name)
 }
 
-/// Returns whether the waypoint with this pod serves this kind of traffic.
-fn serves(pod: &Pod, traffic: TrafficType) -> bool {
-    match pod.labels.get(WAYPOINT_FOR).map(|traffic| &**traffic) {
+/// Returns whether this value of `istio.io/waypoint-for` includes the kind of traffic.
+fn serves(label: Option<&Name>, traffic: TrafficType) -> bool {
+    match label.map(|traffic| &**traffic) {
         Some("all") => true,
         Some("workload") => traffic == TrafficType::Workload,
         Some("service") | None => traffic == TrafficType::Service,
@@ -155,8 +287,12 @@ impl<'w, 'a> WaypointScope<'w, 'a> {
 
     /// Returns whether calls to the Service's address go through this waypoint.
     pub(crate) fn serves_service(&self, service: &RegistryService) -> bool {
-        serves(self.proxy.proxy, TrafficType::Service)
-            && requested_by_service(self.proxy.index, service).as_ref() == Some(self.key)
+        requested_by_service(self.proxy.index, service).as_ref() == Some(self.key)
+            && self.serves(&service.key.namespace, TrafficType::Service)
+    }
+
+    fn serves(&self, namespace: &Name, traffic: TrafficType) -> bool {
+        find_refusal(self.proxy.index, self.key, Some(self.proxy.proxy), namespace, traffic).is_none()
     }
 
     /// Returns whether the waypoint waits for the client's first bytes on a TCP port with this number
@@ -178,46 +314,25 @@ impl<'w, 'a> WaypointScope<'w, 'a> {
         let mut services = on_port.into_iter().flat_map(|on_port| on_port.by_namespace.values().flatten());
         let is_served = |pod: &Arc<Pod>| !pod.gone && requested_by_pod(index, pod).as_ref() == Some(self.key);
         let namespaces = [&self.key.namespace, &called.key.namespace];
-        let serves_pod = || namespaces.iter().any(|namespace| index.pods_in(namespace).any(is_served));
+        let serves_pod = |own: &&Name| self.serves(own, TrafficType::Workload) && index.pods_in(own).any(is_served);
         services.any(|service| service.port(number).is_some_and(needs_bytes) && self.serves_service(service))
-            || serves(self.proxy.proxy, TrafficType::Workload) && serves_pod()
+            || namespaces.iter().any(serves_pod)
     }
 
     /// Returns the namespaces whose policies can apply to a call (`ListAuthorizationPolicies`). `service` is the called
     /// Service, or `None` for a call to the address of a pod.
     pub(crate) fn policy_namespaces(&self, service: Option<&'a RegistryService>) -> SmallVec<[&'a Name; 3]> {
-        let ProxyScope { index, mesh, proxy, .. } = self.proxy;
-        let mut namespaces = SmallVec::new();
-        let of_service = service.map(|service| &service.key.namespace);
-        for namespace in [&mesh.root_namespace, &proxy.key.namespace].into_iter().chain(of_service) {
-            if !namespaces.contains(&namespace) && is_discovered(index, mesh, namespace) {
-                namespaces.push(namespace);
-            }
-        }
-        namespaces
+        find_policy_namespaces(self.proxy.index, self.proxy.mesh, Some(&self.proxy.proxy.key), service)
     }
 
-    /// Returns whether a policy with these `targetRefs` applies to a call (`ShouldAttachPolicy`). A policy without
-    /// `targetRefs` never applies to a waypoint.
+    /// Returns whether a policy with these `targetRefs` applies to a call.
     pub(crate) fn is_target(
         &self,
         policy: &ObjectKey,
         targets: &[PolicyTarget],
         service: Option<&RegistryService>,
     ) -> bool {
-        let names = |key: &ObjectKey, name: &Name| key.namespace == policy.namespace && key.name == *name;
-        let names_service = |registry: ServiceRegistry, name: &Name| {
-            service.is_some_and(|service| service.registry == registry && names(&service.key, name))
-        };
-        targets.iter().any(|target| match target {
-            PolicyTarget::Service(name) => names_service(ServiceRegistry::Kubernetes, name),
-            PolicyTarget::ServiceEntry(name) => names_service(ServiceRegistry::ServiceEntry, name),
-            PolicyTarget::Gateway(name) => names(self.key, name),
-            PolicyTarget::GatewayClass(name) => {
-                policy.namespace == self.proxy.mesh.root_namespace && **name == *WAYPOINT_CLASS
-            }
-            PolicyTarget::Other => false,
-        })
+        is_target(self.proxy.mesh, Some(self.key), (policy, targets), service)
     }
 
     /// Returns the objects that define routes for a Service, such as VirtualServices. They are in the order in which

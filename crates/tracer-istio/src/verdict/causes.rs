@@ -7,8 +7,15 @@ impl Cause {
     /// Returns whether the facts alone can lead to this cause, if they can lead to its reason.
     pub const fn is_predictable(self) -> bool {
         use Cause as C;
-        !matches!(self, C::OutliersEjected | C::HostUnknown | C::ConnectionTooOld | C::MtlsNotPushed | C::InitContainer)
-            && !self.needs_request()
+        !matches!(
+            self,
+            C::OutliersEjected
+                | C::HostUnknown
+                | C::ConnectionTooOld
+                | C::MtlsNotPushed
+                | C::InitContainer
+                | C::RedirectionLost
+        ) && !self.needs_request()
     }
 
     /// Returns whether this cause lies in a part of the request that no record has. The simulation of an observed call
@@ -234,7 +241,7 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "A route leads to a Service, port or subset that does not exist or is hidden from the proxy, so a proxy on the way rejected the call."
         "Correct the destination of that route, or create or export the Service, port or subset." Delivered,
     NoHealthyUpstream / WaypointNotReady:
-        "The destination has a waypoint, but the waypoint has no ready pod, so the client's ztunnel closed the connection."
+        "The destination has a waypoint, but the waypoint has no ready pod, so the client's ztunnel or gateway ended the call."
         "Check the pods of the waypoint that the label `istio.io/use-waypoint` names, and why they are not ready.",
     Blackhole / NonHttpOnHttpNamedPort:
         "The port is named as HTTP, but the client sent something else, so the client's proxy closes the connection under REGISTRY_ONLY."
@@ -275,6 +282,45 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
     AmbientPolicyDenied / EndpointTooNew:
         "The destination joined ambient mode after the client's ztunnel got its last configuration, so the client's ztunnel sent plaintext, but the destination requires mutual TLS."
         "Retry; if it continues, check what the client's ztunnel knows of the pod (`istioctl ztunnel-config workloads`).",
+    AmbientPolicyDenied / HttpRuleAtZtunnel:
+        "A policy of the destination has a condition on HTTP or a token, which ztunnel cannot check, so it drops such an ALLOW rule, and applies such a DENY rule without that condition."
+        "Give the Service a waypoint, attach the policy to it with `targetRefs`, and admit the waypoint's principal to the pods; without the condition, a rule would admit all requests." Delivered,
+    AmbientPolicyDenied / PrincipalWithScheme:
+        "A policy of the destination names the client's principal with `spiffe://` in front, so the rule never matches."
+        "Write the principal as `TRUST-DOMAIN/ns/NAMESPACE/sa/ACCOUNT`." Delivered,
+    AmbientPolicyDenied / PeerIsWaypoint:
+        "The call passed a waypoint, so the destination's ztunnel sees the waypoint's identity instead of the client's, and its policies do not admit the waypoint."
+        "Attach the rules for clients to the waypoint with `targetRefs`, and then admit the waypoint's principal to the pods; admitting it alone would let every client in." Delivered,
+    AmbientPolicyDenied / PeerIsGateway:
+        "The call passed a gateway, so the destination's ztunnel sees the gateway's identity instead of the client's, and its policies do not admit the gateway."
+        "If the gateway may reach these pods, admit its principal, and check its clients in a policy for the gateway.",
+    AmbientPolicyDenied / WaypointBypassed:
+        "The destination's policies admit its waypoint, but the call bypassed the waypoint, so ztunnel denied the client."
+        "Check the waypoint's Gateway: its address, `allowedRoutes` and `istio.io/waypoint-for`; a client with a sidecar or without a proxy never uses a waypoint.",
+    AmbientPolicyDenied / GatewaySkipsWaypoint:
+        "The destination's policies admit its waypoint, but a gateway connects to the pods directly, so ztunnel denied it."
+        "Set the label `istio.io/ingress-use-waypoint` to `true` on the Service or its namespace." Delivered,
+    PlaintextToStrict | AmbientPolicyDenied / NotCaptured:
+        "The client is labelled for ambient mode, but Istio's CNI agent has not captured it, so it sent plaintext to a destination that requires an identity."
+        "Repair the CNI agent (istio-cni) on the client's node, which then captures the pod; if the agent is ready, read its log and check its `excludeNamespaces` and `enablementSelectors`.",
+    SourceUncaptured / NotCaptured:
+        "The client is labelled for ambient mode, but Istio's CNI agent has not captured it, so it sent plaintext."
+        "Repair the CNI agent (istio-cni) on the client's node, which then captures the pod.",
+    Passthrough / NotCaptured:
+        "The destination is labelled for ambient mode, but Istio's CNI agent has not captured it, so the call used plaintext, and none of its policies applied."
+        "Repair the CNI agent (istio-cni) on the destination's node, which then captures the pod.",
+    PlaintextToStrict | AmbientPolicyDenied | SourceUncaptured / RedirectionLost:
+        "The client is annotated as in ambient mode, but its connection was not redirected to ztunnel and left in plaintext, as after a start of the pod without Istio's CNI plugin."
+        "Restart the client's pod once the CNI agent (istio-cni) on its node is ready; `cni.istioOwnedCNIConfig` keeps pods from starting without it.",
+    ZtunnelNotServing / RedirectionLost:
+        "A pod of the call is annotated as in ambient mode and the ztunnel of its node runs, but does not listen in that pod, as after one of them has started without Istio's CNI agent."
+        "Repair the CNI agent (istio-cni) on that pod's node, and restart the pod if its calls still fail; `cni.istioOwnedCNIConfig` keeps pods from starting without it.",
+    ZtunnelNotServing | DnsNoAnswer / ZtunnelDown:
+        "The ztunnel on the node of a pod of the call is not running, and that pod's traffic is still redirected to it."
+        "Repair that ztunnel: read its last log (`kubectl logs --previous`), and check its memory limit and whether it reaches istiod; the pods need no restart.",
+    ZtunnelNotServing | DnsNoAnswer / EnrolmentPending:
+        "The enrolment of a pod of the call is pending: its traffic is redirected, but no ztunnel has accepted the pod."
+        "Repair the ztunnel on that pod's node; if it is ready, read the log of Istio's CNI agent (istio-cni) there, which retries.",
     Refused / InitContainer:
         "An init container made the call before the pod's sidecar had started, so the connection was redirected to a closed port and never left the pod."
         "Use a native sidecar, which starts before the init containers (annotation `sidecar.istio.io/nativeSidecar: \"true\"` in the pod template), or move the call into the application's container; `holdApplicationUntilProxyStarts` does not help an init container.",
@@ -299,6 +345,9 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
     NetworkPolicyDenied / PolicyIngress:
         "NetworkPolicies isolate the destination, or its waypoint, for ingress and none of their rules admits this connection, so the network plugin drops it."
         "If the call is intended, add an ingress rule for the client and the port that is on the wire: the target port, or 15008 in ambient mode." Admitted,
+    NetworkPolicyDenied / ProbeAddress:
+        "In ambient mode, the kubelet's probes come from 169.254.7.127 or fd16:9254:7127:1337:ffff:ffff:ffff:ffff, and the NetworkPolicies of the pod do not admit these addresses."
+        "Add an ingress rule with an `ipBlock` for each of the two addresses." Admitted,
     DnsNameNotFound / ServiceMissing:
         "The client looked up a Service that does not exist, so it made no connection."
         "Correct the name in the client's settings, or create the Service.",

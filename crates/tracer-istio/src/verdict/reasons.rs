@@ -383,6 +383,11 @@ reasons! {
         "In an AuthorizationPolicy, allow the client and the port by a rule without HTTP conditions, which admits all its requests; for a PeerAuthentication, use mutual TLS, or set `portLevelMtls` to PERMISSIVE for this port, which then accepts plaintext without an identity."
         log "Source, if it has a sidecar: `0 UR` (TCP) or `503 UC` on `PassthroughCluster`. The destination's ztunnel: `connection complete` with `error=\"connection closed due to policy rejection…\"`; a plaintext client has no `src.identity`. For a call in a tunnel, the source's ztunnel logs `http status: 401 Unauthorized`.",
         confirm [ZTUNNEL, POLICIES, "istioctl ztunnel-config policies", "kubectl logs -n istio-system daemonset/ztunnel | grep IP:PORT"], fix Delivered;
+    ZtunnelNotServing = "ztunnel-not-serving": Rejected, Runtime, Predicted, alerts [Unanswered], traits [WorkingRoute]
+        "A pod of the call is in ambient mode, but no ztunnel listens in it, so the connection was refused."
+        "Check ztunnel and Istio's CNI agent (istio-cni) on that pod's node; if both are ready, restart the pod."
+        log "None in that pod. If it is the destination, the source's ztunnel logs `io error: Connection refused` for its port 15008.",
+        confirm ["kubectl get pods -A -o wide -l app=ztunnel", "kubectl get pods -A -o wide -l k8s-app=istio-cni-node", ZTUNNEL];
     AuthorizationDenied = "authorization-denied": Rejected, Request, Predicted, alerts [Rejected], traits [Filter]
         "An AuthorizationPolicy at the destination, its waypoint or a gateway denied the client."
         "Send a token if that AuthorizationPolicy asks for one, and otherwise allow the call in it; a rule for a principal or a namespace matches only calls with mutual TLS, because plaintext has no identity."

@@ -97,6 +97,14 @@ impl Symptom {
                 remedy: "Check whether this port uses another protocol; if it is HTTP, `curl -v` within the application's pod shows the error.",
                 fix_goal: FixGoal::Nothing,
             },
+            Symptom::WaypointBypassed => text(
+                "The call was delivered without passing a waypoint, so the policies that are attached to the waypoint did not apply.",
+                "Repair what makes the call bypass the waypoint; to refuse such calls, allow only the waypoint's principal in an AuthorizationPolicy that selects the pods.",
+            ),
+            Symptom::ZtunnelBypassed => text(
+                "The call was delivered, but one of its pods is labelled for ambient mode and not redirected to ztunnel, so it has neither mutual TLS nor its policies.",
+                "Check the log of Istio's CNI agent (istio-cni) on that pod's node, and restart the pod once the agent is ready.",
+            ),
             Symptom::ApplicationError => text(
                 "The request was delivered, and the application answered with an error.",
                 "Read the application's log: the route works, and no proxy on it wrote this answer.",

@@ -1,9 +1,10 @@
 //! Step D2 of `docs/classification.md`, for policies: whether RequestAuthentication and AuthorizationPolicy let a call
 //! pass the destination's proxy.
 
-use super::context::{ArrivalDecision, CallContext, ChosenCluster, HopEndpoint, SourcePath, Trace};
+use super::context::{ArrivalDecision, CallContext, ChosenCluster, HopEndpoint, SourceDecisions, SourcePath, Trace};
 use super::first_bytes::sni_of;
 use super::outcome::{ArrivalEnd, CallSource, Caveat, ClientBytes, Component, DestinationArrival, MaybeKnown};
+use super::{findings, ztunnel_denial};
 use crate::mesh::authorization::{
     self, AccessDecision, AccessDoubt, AccessRequest, ClientIdentity, Denial, HttpAccess,
 };
@@ -15,6 +16,7 @@ use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::request_authentication::{self, TokenCheck};
 use crate::mesh::xds::client_tls::HopEncryption;
 use crate::net::{Endpoint, HBONE_PORT, Name, OUTSIDE_CLIENT};
+use crate::verdict::Cause;
 use ipnet::IpNet;
 use std::fmt;
 use std::net::IpAddr;
@@ -26,6 +28,8 @@ pub(super) struct AccessCheck<'a> {
     /// Whether ztunnel denies the call only because the connection carries no client identity. In a tunnel, which
     /// carries the identity, ztunnel would allow the same call.
     pub(super) lacks_only_identity: bool,
+    /// Why a policy of ztunnel cannot match the call.
+    pub(super) cause: Option<Cause>,
     pub(super) allowed_by: Option<(&'a ObjectKey, usize)>,
     pub(super) doubts: Vec<(&'a ObjectKey, AccessDoubt)>,
     /// A RequestAuthentication that may or may not accept the token.
@@ -59,7 +63,7 @@ pub(super) fn check<'a, T: Trace>(
     // connection to `HBONE_PORT`, such as an observed tunnel from a gateway, because the calls inside the tunnel can go
     // to any port.
     if arrival.arrival.by_ztunnel && endpoint.address.port != HBONE_PORT {
-        return check_at_ztunnel(context, endpoint, mesh, &policies);
+        return check_at_ztunnel(context, &path.decisions, endpoint, mesh, &policies);
     }
     let is_http = reads_http(path, endpoint.encryption, arrival);
     let authentications =
@@ -155,6 +159,7 @@ pub(super) fn check_at_gateway<'a>(
 /// function therefore also works for an observed flow, whose request is unknown.
 fn check_at_ztunnel<'a>(
     context: &CallContext<'a>,
+    decisions: &SourceDecisions<'a>,
     endpoint: &HopEndpoint<'a>,
     mesh: &'a MeshConfig,
     policies: &[&'a AuthorizationPolicy],
@@ -162,24 +167,26 @@ fn check_at_ztunnel<'a>(
     if policies.is_empty() {
         return AccessCheck::default();
     }
-    let decide = |peer| {
-        let request = AccessRequest {
-            peer,
-            source: find_source_ip(context, endpoint.address.ip),
-            source_ranges: find_source_ranges(context),
-            at_waypoint: false,
-            destination: Endpoint { ip: endpoint.address.ip.to_canonical(), port: endpoint.address.port },
-            sni: Name::default(),
-            http: None,
-        };
-        authorization::ztunnel::check_connection(mesh, policies, &request)
+    let see = |peer| AccessRequest {
+        peer,
+        source: find_source_ip(context, endpoint.address.ip),
+        source_ranges: find_source_ranges(context),
+        at_waypoint: false,
+        destination: Endpoint { ip: endpoint.address.ip.to_canonical(), port: endpoint.address.port },
+        sni: Name::default(),
+        http: None,
     };
+    let decide = |peer| authorization::ztunnel::check_connection(mesh, policies, &see(peer));
     let identity = find_peer(context, HopEncryption::Hbone);
     // ztunnel takes the client's identity only from a tunnel. It does not terminate the mutual TLS of a sidecar.
     let is_tunnelled = endpoint.encryption == HopEncryption::Hbone;
     let decision = decide(identity.filter(|_| is_tunnelled));
     let lacks_only_identity = decision.denied_by.is_some() && !is_tunnelled && decide(identity).denied_by.is_none();
-    AccessCheck { lacks_only_identity, ..combine(AccessDecision::default(), TokenCheck::None, decision, false) }
+    let cause = decision.denied_by.and_then(|denial| {
+        let (client, bypass) = (context.source.map(AsRef::as_ref), findings::find_bypass(context, decisions, endpoint));
+        ztunnel_denial::find_cause(mesh, policies, (&see(identity), denial), client, bypass.as_ref())
+    });
+    AccessCheck { lacks_only_identity, cause, ..combine(AccessDecision::default(), TokenCheck::None, decision, false) }
 }
 
 /// Combines the decisions in the order of Envoy's filters. The first refusal decides.
@@ -208,6 +215,7 @@ pub(super) fn combine<'a>(
         None => AccessCheck {
             refusal,
             lacks_only_identity: false,
+            cause: None,
             allowed_by: decision.allowed_by,
             doubts,
             unknown_token: match token {

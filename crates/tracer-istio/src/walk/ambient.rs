@@ -3,16 +3,19 @@
 use super::context::{
     ArrivalDecision, CallContext, HopEndpoint, SourceCapture, SourcePath, Trace, VisibleTarget, is_in_mesh,
 };
+use super::first_bytes::possible_payload_kinds;
 use super::hop::{self, SourceEnd};
 use super::outcome::{ArrivalEnd, CallSource, ClientBytes, Component, DestinationArrival, MaybeKnown, Outcomes};
 use super::waypoint;
+use crate::mesh::enrolment::{self, AgentState, NodeAgent};
 use crate::mesh::facts::{AmbientCapture, Enrolment, MtlsMode, Pod};
 use crate::mesh::index::AddressOwner;
 use crate::mesh::peer_authentication::EffectiveMtlsMode;
 use crate::mesh::registry::{RegistryService, ServiceRegistry, ServiceResolution};
 use crate::mesh::waypoint::{find_pod_waypoint, find_service_waypoint};
 use crate::mesh::xds::client_tls::HopEncryption;
-use crate::verdict::Reason;
+use crate::net::PROBE_ADDRESSES;
+use crate::verdict::{Cause, Reason};
 use smallvec::SmallVec;
 use std::sync::Arc;
 
@@ -28,13 +31,23 @@ struct Upstream<'a> {
 /// Returns whether the mesh's DNS server in the client's pod accepts the connection. This server is part of ztunnel or
 /// of the sidecar's agent.
 pub(super) fn has_dns_proxy(context: &CallContext<'_>, pod: &Pod) -> bool {
-    let by_default = matches!(&*pod.enrolment, Enrolment::Ambient(AmbientCapture { dns: true, .. }));
+    let by_default = matches!(&*pod.enrolment, Enrolment::Ambient(AmbientCapture { dns: true, .. }))
+        && !context.call.circumstances.lost_at_source;
     context.call.circumstances.by_dns_proxy.unwrap_or(by_default && context.to.port == DNS_PORT)
 }
 
 /// Follows a connection that ztunnel captured. If the destination accepts HBONE, ztunnel uses HBONE for every port.
 /// Otherwise, ztunnel forwards the connection unchanged (`proxy/outbound.rs build_request`).
 pub(super) fn simulate_source<T: Trace>(context: &CallContext<'_>, mut trace: T, out: &mut Outcomes) {
+    if let Some((pod, cause)) = context.source.and_then(|pod| Some((pod, find_fault(context, pod)?))) {
+        let decision = || format!("{} is redirected to ztunnel's port, where nothing listens", context.to);
+        trace.add_step(Component::SourceProxy, decision, || describe_fault(context, pod));
+        for sends in possible_payload_kinds(&context.call.sends) {
+            let path = SourcePath::new(context, sends, trace.clone(), SourceCapture::Ztunnel);
+            hop::end_at_source(context, path, SourceEnd::new(Reason::ZtunnelNotServing, Some(cause), None), out);
+        }
+        return;
+    }
     trace.add_step(
         Component::Source,
         || format!("ztunnel captures {}", context.to),
@@ -71,6 +84,31 @@ pub(super) fn simulate_source<T: Trace>(context: &CallContext<'_>, mut trace: T,
             connect(context, path, &upstream, out);
         }
     }
+}
+
+/// Returns why no ztunnel serves the pod, for a question. For an observed flow, the evidence shows whether one did.
+fn find_fault(context: &CallContext<'_>, pod: &Pod) -> Option<Cause> {
+    context.call.request.as_ref().and_then(|_| enrolment::find_fault(context.index, pod))
+}
+
+/// Returns why no ztunnel accepts a connection that the endpoint's pod redirects to it.
+pub(super) fn find_fault_at(context: &CallContext<'_>, endpoint: &HopEndpoint<'_>) -> Option<Cause> {
+    let pod = endpoint.pod?;
+    let Enrolment::Ambient(capture) = *pod.enrolment else { return None };
+    is_captured(context, pod, capture, endpoint.encryption).then(|| find_fault(context, pod))?
+}
+
+pub(super) fn describe_fault(context: &CallContext<'_>, pod: &Pod) -> String {
+    match (enrolment::find_fault(context.index, pod), context.index.find_agent(NodeAgent::Ztunnel, &pod.node)) {
+        (Some(Cause::EnrolmentPending), _) => format!("Pod {}: ambient.istio.io/redirection: pending", pod.key),
+        (_, AgentState::Unready(ztunnel)) => format!("Pod {} is not ready", ztunnel.key),
+        _ => format!("node {} has no ztunnel", pod.node),
+    }
+}
+
+fn is_captured(context: &CallContext<'_>, pod: &Pod, capture: AmbientCapture, encryption: HopEncryption) -> bool {
+    encryption == HopEncryption::Hbone
+        || capture.inbound && !is_from_own_node(context, pod) && !context.call.circumstances.lost_at_destination
 }
 
 /// Finds where ztunnel sends a connection that passes no waypoint. `service` is the Service with the destination
@@ -151,7 +189,7 @@ pub(super) fn simulate_destination<'a>(
     mode: Option<EffectiveMtlsMode<'a>>,
     encryption: HopEncryption,
 ) -> ArrivalDecision<'a> {
-    if encryption != HopEncryption::Hbone && (!capture.inbound || is_from_own_node(context, pod)) {
+    if !is_captured(context, pod, capture, encryption) {
         let is_understood = encryption != HopEncryption::MeshTls;
         let end = if is_understood { ArrivalEnd::Delivered } else { ArrivalEnd::MtlsNotTerminated };
         return ArrivalDecision::without_proxy(end);
@@ -173,15 +211,17 @@ fn is_from_own_node(context: &CallContext<'_>, pod: &Pod) -> bool {
     }
     let CallSource::Ip(ip) = &context.call.from else { return false };
     let is_own = |owner: AddressOwner<'_>| matches!(owner, AddressOwner::Node(node) if *node == pod.node);
-    !context.call.circumstances.forwarded_by_node
-        && is_own(context.index.address_owner(ip.to_canonical(), context.as_of))
+    PROBE_ADDRESSES.contains(ip)
+        || !context.call.circumstances.forwarded_by_node
+            && is_own(context.index.address_owner(ip.to_canonical(), context.as_of))
 }
 
 /// Returns whether the endpoint accepts HBONE. Pods in ambient mode do, and so do pods with a sidecar and the label
 /// `networking.istio.io/tunnel: http` (`serviceregistry/ambient/workloads.go`).
 pub(super) fn accepts_hbone(endpoint: &HopEndpoint<'_>) -> bool {
     let has_hbone_sidecar = |pod: &Pod| pod.accepts_hbone() && matches!(*pod.enrolment, Enrolment::Sidecar(_));
-    endpoint.pod.is_some_and(|pod| is_in_mesh(pod) && (is_ambient(pod) || has_hbone_sidecar(pod)))
+    let is_served = |pod: &Pod| matches!(*pod.enrolment, Enrolment::Ambient(AmbientCapture { is_pending: false, .. }));
+    endpoint.pod.is_some_and(|pod| is_in_mesh(pod) && (is_served(pod) || has_hbone_sidecar(pod)))
 }
 
 pub(super) fn is_ambient(pod: &Pod) -> bool {

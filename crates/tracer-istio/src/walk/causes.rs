@@ -1,6 +1,7 @@
 //! Finds all causes of an outcome, such as a port that no Service declares. The most specific cause comes first.
 
 use super::context::{ArrivalDecision, CallContext, HopEndpoint, HostMatch, SourceCapture, SourceDecisions};
+use crate::mesh::enrolment::awaits_capture;
 use crate::mesh::facts::{Enrolment, MtlsMode};
 use crate::mesh::index::AddressOwner;
 use crate::mesh::protocol::Protocol;
@@ -23,7 +24,7 @@ pub(super) fn find_causes<'a>(
         Reason::PlaintextToStrict | Reason::AmbientPolicyDenied => {
             let mut causes = find_tls_causes(decisions, endpoint);
             causes.extend(find_source_causes(context, decisions, reason));
-            let ambient = find_ambient_cause(decisions, endpoint);
+            let ambient = find_ambient_cause(context, decisions, endpoint);
             // Pods in ambient mode never have the label `security.istio.io/tlsMode`. For such a pod, the missing label
             // is only a consequence of ambient mode, so it is not listed as a separate cause.
             if ambient == Some(Cause::SidecarToAmbient) {
@@ -35,7 +36,7 @@ pub(super) fn find_causes<'a>(
         Reason::Passthrough => {
             let mut causes: Causes = find_service_entry_cause(decisions).into_iter().collect();
             causes.extend(find_source_causes(context, decisions, reason));
-            causes.extend(find_ambient_cause(decisions, endpoint));
+            causes.extend(find_ambient_cause(context, decisions, endpoint));
             causes
         }
         Reason::SourceUncaptured => find_source_causes(context, decisions, reason),
@@ -106,10 +107,15 @@ fn find_service_entry_cause(decisions: &SourceDecisions<'_>) -> Option<Cause> {
     keeps_address.then_some(Cause::ServiceEntryNone)
 }
 
-fn find_ambient_cause(decisions: &SourceDecisions<'_>, endpoint: &HopEndpoint<'_>) -> Option<Cause> {
+fn find_ambient_cause(
+    context: &CallContext<'_>,
+    decisions: &SourceDecisions<'_>,
+    endpoint: &HopEndpoint<'_>,
+) -> Option<Cause> {
     let pod = endpoint.pod?;
     match (decisions.capture, &*pod.enrolment) {
         (SourceCapture::Ztunnel, Enrolment::Sidecar(_)) => Some(Cause::AmbientToSidecar),
+        (SourceCapture::Ztunnel, _) if awaits_capture(context.index, pod) => Some(Cause::NotCaptured),
         (SourceCapture::Sidecar, Enrolment::Ambient(_)) => Some(Cause::SidecarToAmbient),
         _ => None,
     }

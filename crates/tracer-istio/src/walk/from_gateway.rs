@@ -5,9 +5,10 @@
 use super::ambient::is_ambient;
 use super::context::{CallContext, ChosenCluster, HopEndpoint, SourceCapture, SourcePath, Trace, VisibleTarget};
 use super::first_bytes::possible_payload_kinds;
-use super::hop;
 use super::outcome::{ClientBytes, Component, MaybeKnown, Outcomes};
+use super::{hop, waypoint};
 use crate::mesh::facts::{ObjectKey, Pod};
+use crate::mesh::index::AddressOwner;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::{RegistryPort, RegistryService};
 use crate::mesh::xds::client_tls::HopEncryption;
@@ -57,7 +58,15 @@ pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, gateway: &ObjectKey,
             path.decisions.delivered_reason = Reason::FromGateway;
             path.decisions.cluster =
                 hello.as_ref().and_then(|hello| find_chosen_cluster(context, hello.server_name.as_deref()?));
-            hop::end_at_endpoints(context, &path, VisibleTarget::OriginalDst(context.to), &endpoints, out);
+            let is_direct = match context.destination {
+                AddressOwner::Service(service) if context.call.uid.is_none() => {
+                    waypoint::simulate_from_gateway(context, &path, (service, context.to.port), out)
+                }
+                _ => true,
+            };
+            if is_direct {
+                hop::end_at_endpoints(context, &path, VisibleTarget::OriginalDst(context.to), &endpoints, out);
+            }
         }
     }
 }

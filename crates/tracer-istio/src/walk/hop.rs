@@ -11,7 +11,7 @@ use super::mismatch::{self, Mismatch};
 use super::outcome::{
     ArrivalEnd, Component, DestinationArrival, ExpectedPath, Hop, HopBytes, HopTarget, Outcome, Outcomes,
 };
-use super::{causes, caveats, gateway, hop_steps, left_out, network_policy, unsimulated};
+use super::{ambient, causes, caveats, findings, gateway, hop_steps, left_out, network_policy, unsimulated};
 use crate::mesh::facts::{Enrolment, Pod};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::index::{AddressOwner, ServiceEndpoint, TlsModeLabel};
@@ -288,6 +288,9 @@ fn evaluate_endpoint<'a, T: Trace>(
     if let Some(reason) = endpoint.unreachable {
         return HopResult::unconnected(reason, Causes::new(), endpoint);
     }
+    if let Some(cause) = ambient::find_fault_at(context, endpoint) {
+        return HopResult::unconnected(Reason::ZtunnelNotServing, Causes::from_slice(&[cause]), endpoint);
+    }
     let has_external_proxy = || endpoint.has_external_proxy || context.index.has_external_proxy(endpoint.address.ip);
     let mut decision = match endpoint.pod {
         Some(pod) => destination::simulate(context, pod, endpoint, payload),
@@ -343,9 +346,9 @@ fn evaluate_endpoint<'a, T: Trace>(
     let causes = match (reason, payload) {
         (Reason::NotHttpOnHttpPort, PayloadKind::InvalidHttp) => Causes::from_slice(&[Cause::InvalidRequest]),
         // `find_causes` explains why a call is plaintext. If a policy refuses the call, the plaintext is usually not to
-        // blame, so the call gets no causes. But ztunnel may deny a call only because plaintext carries no client
+        // blame. But ztunnel may deny a call only because plaintext carries no client
         // identity (`lacks_only_identity`). Then the causes are useful.
-        _ if access.refusal.is_some() && !access.lacks_only_identity => Causes::new(),
+        _ if access.refusal.is_some() && !access.lacks_only_identity => access.cause.into_iter().collect(),
         _ => causes::find_causes(context, &path.decisions, endpoint, &decision, reason),
     };
     HopResult { reason, causes, encryption, decision: Some(decision), access, mismatch }
@@ -411,6 +414,9 @@ fn build_outcome<'a, T: Trace>(
             mismatch::add_caveats(context, &mut path, group[0], decision);
         }
         _ => {}
+    }
+    if let Some(decision) = decision.filter(|_| reason.class() != Class::Rejected && reason != Reason::SelfCall) {
+        path.caveats.extend(findings::find(context, &path.decisions, group[0], decision.arrival.captured));
     }
     caveats::add_caveats(context, &mut path, group.iter().filter_map(|endpoint| endpoint.pod));
     path.caveats.extend(group.iter().filter_map(|endpoint| endpoint.pod).flat_map(|pod| access.caveats(pod)));
@@ -480,10 +486,6 @@ impl SourceEnd {
     /// an HTTP request.
     pub(super) fn backend_missing(status: Option<u16>) -> Self {
         Self { reason: Reason::NoHealthyUpstream, cause: Some(Cause::BackendMissing), status, gives_up: false }
-    }
-
-    pub(super) fn waypoint_not_ready() -> Self {
-        Self { reason: Reason::NoHealthyUpstream, cause: Some(Cause::WaypointNotReady), status: None, gives_up: false }
     }
 
     pub(super) fn closed(reason: Reason) -> Self {

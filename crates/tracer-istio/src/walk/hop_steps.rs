@@ -2,8 +2,8 @@
 
 use super::access::AccessCheck;
 use super::context::{ArrivalDecision, CallContext, HopEndpoint, SourcePath, Trace};
-use super::mismatch;
 use super::outcome::{ArrivalEnd, Component, Hop, HopTarget};
+use super::{ambient, mismatch};
 use crate::mesh::facts::Enrolment;
 use crate::mesh::index::AddressOwner;
 use crate::mesh::peer_authentication::mode_name;
@@ -43,6 +43,10 @@ pub(super) fn add_arrival_step<T: Trace>(
         None if hop.to == HopTarget::Unknown && endpoint.tls_choice.is_some() => "the address from DNS".to_owned(),
         None => endpoint.address.to_string(),
     };
+    if let (Reason::ZtunnelNotServing, Some(pod)) = (reason, endpoint.pod) {
+        let decision = || format!("{}: redirected to ztunnel's port, where nothing listens", pod.key);
+        return path.trace.add_step(Component::DestinationProxy, decision, || ambient::describe_fault(context, pod));
+    }
     let Some(decision) = decision else {
         path.trace.add_step(
             Component::Network,
@@ -104,6 +108,7 @@ pub(super) fn add_arrival_step<T: Trace>(
                     "excludeInboundPorts (istio-init -d, -b)"
                 }
                 Some(pod) => match &*pod.enrolment {
+                    _ if context.call.circumstances.lost_at_destination => "the pod has lost its redirection",
                     Enrolment::Ambient(capture) if capture.inbound => "connections from its own node bypass ztunnel",
                     Enrolment::Ambient(_) => "ambient.istio.io/bypass-inbound-capture: ztunnel does not capture it",
                     _ => "no sidecar",

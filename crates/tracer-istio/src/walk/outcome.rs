@@ -9,7 +9,7 @@ use crate::mesh::gateway::{ObjectField, RouteSummary};
 use crate::mesh::request::RequestHead;
 use crate::mesh::xds::routes::is_valid_authority;
 use crate::net::{Endpoint, Name};
-use crate::verdict::{Causes, Reason, Security};
+use crate::verdict::{Causes, Reason, Security, Symptom};
 use smallvec::SmallVec;
 use std::fmt;
 use std::net::IpAddr;
@@ -45,6 +45,10 @@ pub struct Call {
 pub struct Circumstances {
     /// ztunnel connected in plaintext to a pod in ambient mode, because it did not know yet that the pod accepts HBONE.
     pub outdated_ztunnel: bool,
+    /// The client is annotated as in ambient mode, but its connection was not redirected to ztunnel.
+    pub lost_at_source: bool,
+    /// The same for the destination: its application accepted a connection that ztunnel should have got.
+    pub lost_at_destination: bool,
     /// Whether the mesh's DNS server in the client's pod accepted the connection. `None` if the kernel events do not
     /// show this. For `None`, the simulation uses the pod's configuration.
     pub by_dns_proxy: Option<bool>,
@@ -307,10 +311,16 @@ impl Outcome {
         self.gateways.last().is_some_and(|passage| passage.hop.is_none())
     }
 
+    /// Returns the finding about a call that is delivered.
+    pub fn finding(&self) -> Option<(Symptom, &str)> {
+        self.caveats.iter().find_map(Caveat::as_finding)
+    }
+
     /// Returns the component at which the call ends.
     pub fn ended_at(&self) -> Component {
         match (&self.path.hop, self.path.arrival) {
             (None, _) => Component::SourceProxy,
+            (Some(_), None) if self.reason == Reason::ZtunnelNotServing => Component::DestinationProxy,
             (Some(_), None) => Component::Network,
             (Some(_), Some(arrival)) => arrival.at,
         }

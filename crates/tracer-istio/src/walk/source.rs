@@ -9,6 +9,7 @@ use super::hop::{self, SourceEnd};
 use super::outcome::{CallSource, Caveat, ClientBytes, Component, MaybeKnown, Outcomes};
 use super::{ambient, dynamic_dns, from_gateway, mismatch, shared_chain, unsimulated};
 use crate::mesh::capture::{self, CaptureBypass};
+use crate::mesh::enrolment::awaits_capture;
 use crate::mesh::extensions::UsedRoutes;
 use crate::mesh::facts::{Enrolment, RouteDestination};
 use crate::mesh::gateway_api::HostRoutes;
@@ -46,8 +47,12 @@ pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, mut trace: T, out: &
             CaptureBypass::Excluded(Cause::SourceNotInMesh)
         }
         Some(pod) => match &*pod.enrolment {
+            Enrolment::Ambient(_) if context.call.circumstances.lost_at_source => {
+                CaptureBypass::Excluded(Cause::RedirectionLost)
+            }
             Enrolment::Ambient(_) => return ambient::simulate_source(context, trace, out),
             Enrolment::Gateway => return from_gateway::simulate(context, &pod.key, trace, out),
+            Enrolment::None if awaits_capture(context.index, pod) => CaptureBypass::Excluded(Cause::NotCaptured),
             Enrolment::None => CaptureBypass::Excluded(Cause::SourceNotInMesh),
             Enrolment::Sidecar(_) if context.call.circumstances.before_capture => {
                 CaptureBypass::Excluded(Cause::InitContainer)

@@ -3,8 +3,9 @@
 
 use super::context::{CallContext, HopEndpoint, SourceCapture, SourcePath, Trace, VisibleTarget};
 use super::outcome::{CallSource, Caveat, Component, Outcome, Outcomes};
-use super::{gateway, hop};
+use super::{ambient, gateway, hop};
 use crate::gap::GapKind;
+use crate::mesh::enrolment;
 use crate::mesh::facts::{BackendTlsPolicy, BackendTlsTarget, Enrolment, Kind, ObjectKey, Pod};
 use crate::mesh::index::AddressOwner;
 use crate::mesh::registry::{RegistryService, ServiceRegistry};
@@ -49,11 +50,19 @@ pub(super) fn add_caveats<'a, T: Trace>(
     }
 }
 
+/// Returns a caveat if a call is simulated as if ztunnel worked, although it may not. `impact` does so for all calls.
 fn unready_ztunnel(context: &CallContext<'_>, endpoints: &[&HopEndpoint<'_>]) -> Option<Caveat> {
     let pods = context.source.into_iter().chain(endpoints.iter().filter_map(|endpoint| endpoint.pod));
-    let mut pods = pods.filter(|pod| context.is_predicted() && matches!(*pod.enrolment, Enrolment::Ambient(_)));
-    let ztunnel = pods.find_map(|pod| context.index.find_unready_ztunnel(&pod.node))?;
-    Some(Caveat::Gap(GapKind::Unsimulated, format!("the call needs the ztunnel {ztunnel}, which is not ready")))
+    let mut pods = pods.filter(|pod| context.is_predicted() && ambient::is_ambient(pod));
+    let pod = pods.find(|pod| {
+        enrolment::may_serve_unready(context.index, &pod.node)
+            || context.call.request.is_none() && enrolment::find_fault(context.index, pod).is_some()
+    })?;
+    let state = enrolment::describe(context.index, pod);
+    Some(Caveat::Gap(
+        GapKind::Unsimulated,
+        format!("the call fails if ztunnel does not serve its pods. {}", state.trim_end_matches('.')),
+    ))
 }
 
 fn routes_past_limit<'a, T>(context: &CallContext<'a>, path: &SourcePath<'a, T>) -> Option<Caveat> {

@@ -174,7 +174,7 @@ fn captures_dns_and_inbound_connections_by_default() {
     let mut mesh = mesh();
     assert_eq!(mesh.reason("amb/a-0", "10.0.0.21:53", ClientBytes::Other), Reason::DnsProxy);
     assert_eq!(mesh.reason("legacy/plain", "10.0.0.20:80", http("x")), Reason::AmbientPolicyDenied);
-    let capture = AmbientCapture { inbound: false, dns: false };
+    let capture = AmbientCapture { inbound: false, dns: false, is_pending: false };
     mesh.pod_with("amb/a-0", "10.0.0.20", |pod| pod.enrolment = Enrolment::Ambient(capture).into());
     assert_eq!(mesh.reason("amb/a-0", "10.0.0.21:53", ClientBytes::Other), Reason::AmbientHbone);
     assert_eq!(mesh.reason("legacy/plain", "10.0.0.20:80", http("x")), Reason::SourceUncaptured);
@@ -189,7 +189,7 @@ fn explains_whether_ztunnel_captures_a_call() {
         pod.enrolment = Enrolment::None.into();
         pod.host_network = true;
     });
-    let capture = AmbientCapture { inbound: false, dns: true };
+    let capture = AmbientCapture { inbound: false, dns: true, is_pending: false };
     mesh.pod_with("amb/c-0", "10.0.0.22", |pod| pod.enrolment = Enrolment::Ambient(capture).into());
     let last_step = |from: &str, to: &str| {
         explain(&mesh.index, &call(from, to, http("b")), Ktime(2))[0].steps.last().expect("a step").clone()

@@ -97,7 +97,7 @@ fn shows_the_waypoint_as_a_step() {
     assert_eq!(steps[..5], expected);
     assert_eq!((outcome.reason, outcome.security), (Reason::ServiceVip, Security::MutualTls));
     assert_eq!((via(outcome), endpoints(outcome)), (vec![WAYPOINT_TUNNEL.to_owned()], vec![POD.to_owned()]));
-    assert_eq!(outcome.caveats, [Caveat::Waypoint(key("shop/way"))]);
+    assert_eq!(outcome.caveats, []);
 }
 
 #[test]

@@ -1,4 +1,5 @@
-//! The Deployment and the Service that istiod creates for a Gateway of the Gateway API (its template `kube-gateway`).
+//! The Deployment and the Service that istiod creates for a Gateway of the Gateway API (its templates `kube-gateway` and
+//! `waypoint`).
 
 use super::WorkloadManifest;
 use crate::IstioInstallation;
@@ -8,12 +9,14 @@ use crate::schema::group_of;
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use tracer_istio::gap::GapKind;
-use tracer_istio::mesh::facts::{Delta, Fact, Labels, ObjectKey, Pod};
+use tracer_istio::mesh::facts::{Delta, Fact, Gateway, Labels, ObjectKey, Pod};
 use tracer_istio::mesh::gateway::is_of_istio;
+use tracer_istio::mesh::gateway::orphans::is_waypoint;
 use tracer_istio::mesh::index::Index;
 
 /// The label by which the Service selects the pods.
 const GATEWAY_NAME: &str = "gateway.networking.k8s.io/gateway-name";
+const WAYPOINT_CLASS: &str = "istio-waypoint";
 const STATUS_PORT: u16 = 15021;
 
 /// What istiod deploys for a Gateway, if it handles the Gateway's class.
@@ -27,6 +30,12 @@ pub struct GatewayDeployment {
 /// Returns whether the object is a Gateway of the Gateway API.
 pub fn is_gateway(object: &Value) -> bool {
     object["kind"] == "Gateway" && object["apiVersion"].as_str().is_some_and(|own| group_of(own) == GATEWAY_API)
+}
+
+/// Returns whether istiod creates the pods and the Service of this gateway or waypoint.
+pub(crate) fn is_deployed_by_istiod(index: &Index, gateway: &Gateway) -> bool {
+    gateway.is_managed
+        && (is_of_istio(index, gateway) || gateway.class == WAYPOINT_CLASS && is_waypoint(index, gateway))
 }
 
 impl GatewayDeployment {
@@ -53,7 +62,7 @@ impl GatewayDeployment {
         let mut workload = WorkloadManifest::read(&json!({
             "apiVersion": "apps/v1", "kind": "Deployment",
             "metadata": {"name": deployed, "namespace": namespace, "uid": uid},
-            "spec": {"template": write_template(&deployed, &account, labels, &annotations)},
+            "spec": {"template": write_template(&deployed, &account, class == WAYPOINT_CLASS, labels, &annotations)},
         }))
         .ok()??;
         let key = ObjectKey { namespace: workload.key.namespace.clone(), name: tracer_text::object_name(name) };
@@ -67,7 +76,7 @@ impl GatewayDeployment {
 
     /// Returns whether istiod handles the Gateway as it is among the facts.
     pub fn is_deployed(&self, index: &Index) -> bool {
-        index.gateway(&self.gateway).is_some_and(|gateway| gateway.is_managed && is_of_istio(index, gateway))
+        index.gateway(&self.gateway).is_some_and(|gateway| is_deployed_by_istiod(index, gateway))
     }
 
     /// Returns whether this workload runs the Gateway's pods.
@@ -114,6 +123,7 @@ impl GatewayDeployment {
 fn write_template(
     name: &str,
     account: &str,
+    is_waypoint: bool,
     mut labels: Map<String, Value>,
     annotations: &Map<String, Value>,
 ) -> Value {
@@ -124,10 +134,11 @@ fn write_template(
     ] {
         labels.entry(key).or_insert_with(|| value.into());
     }
-    labels.insert("gateway.istio.io/managed".to_owned(), "istio.io-gateway-controller".into());
+    let (controller, role) = if is_waypoint { ("mesh", "waypoint") } else { ("gateway", "router") };
+    labels.insert("gateway.istio.io/managed".to_owned(), format!("istio.io-{controller}-controller").into());
     let ports = [("metrics", 15020), ("status-port", STATUS_PORT), ("http-envoy-prom", 15090)];
     let ports = ports.map(|(name, port)| json!({"name": name, "containerPort": port}));
-    let proxy = json!({"name": object::Container::PROXY, "args": ["proxy", "router"], "ports": ports});
+    let proxy = json!({"name": object::Container::PROXY, "args": ["proxy", role], "ports": ports});
     json!({
         "metadata": {"labels": labels, "annotations": annotations},
         "spec": {"serviceAccountName": account, "containers": [proxy]},

@@ -136,7 +136,7 @@ impl Injector {
         let mut draft = PodDraft { pod, annotations, doubts: manifest.doubts.clone(), assumed: Vec::new() };
         let namespace = self.describe_namespace(&manifest.key.namespace, namespace);
         let choice = (!draft.annotations.contains_key(STATUS)).then(|| self.choose_revision(&mut draft, &namespace));
-        let is_router = |container: &Container| container.proxy_role() == Some("router");
+        let is_router = |container: &Container| matches!(container.proxy_role(), Some("router" | "waypoint"));
         let enrolment = match choice {
             Some(Err(_)) if draft.pod.spec.containers.iter().any(is_router) => "the proxy of a gateway".to_owned(),
             None => "the proxy that its manifest contains".to_owned(),

@@ -78,8 +78,13 @@ pub(super) fn lower_gateway(gateway: &object::Gateway, values: &mut ValueParser)
         services,
         listeners: (0..spec.listeners.len()).map(|at| lower_listener(gateway, at, values)).collect(),
         addresses: status.addresses.iter().map(|address| to_name(&address.value)).collect(),
+        waypoint_for: lower_waypoint_for(metadata),
         manager: find_manager(metadata),
     }
+}
+
+fn lower_waypoint_for(metadata: &object::Metadata) -> Option<Name> {
+    metadata.labels.get("istio.io/waypoint-for").and_then(|value| to_optional_name(value))
 }
 
 fn lower_listener(gateway: &object::Gateway, at: usize, values: &mut ValueParser) -> GatewayListener {
@@ -192,7 +197,11 @@ fn find_listener_status(gateway: &object::Gateway, name: &str) -> ListenerStatus
 
 pub(super) fn lower_class(class: &object::GatewayClass) -> GatewayClass {
     let key = ObjectKey { namespace: Name::default(), name: to_name(&class.metadata.name) };
-    GatewayClass { key, controller: to_name(&class.spec.controller_name) }
+    GatewayClass {
+        key,
+        controller: to_name(&class.spec.controller_name),
+        waypoint_for: lower_waypoint_for(&class.metadata),
+    }
 }
 
 pub(super) fn lower_grant(grant: &object::ReferenceGrant) -> ReferenceGrant {

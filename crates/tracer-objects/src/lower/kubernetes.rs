@@ -1,13 +1,14 @@
 //! Lowers Kubernetes' own objects to facts. Pods have their own module, `pod`.
 
 use super::managed_by::find_manager;
+use super::values::parse_go_bool;
 use super::values::{ValueParser, parse_export_to, to_labels, to_name, to_object_key, to_pattern};
 use crate::object::{self, IntOrString};
 use smallvec::SmallVec;
+use tracer_istio::mesh::facts::WaypointLabels;
 use tracer_istio::mesh::facts::{
     EndpointSlice, Namespace, Node, Service, ServiceKind, ServicePort, SliceEndpoint, SlicePort, TargetPort,
 };
-use tracer_istio::net::Name;
 
 /// The value of `clusterIP` in a headless Service.
 const HEADLESS: &str = "None";
@@ -57,11 +58,15 @@ pub(super) fn lower_service(service: &object::Service, values: &mut ValueParser)
     }
 }
 
-/// Returns the waypoint that is named in the labels of a Service or ServiceEntry, as `name` or `namespace/name`.
-pub(super) fn lower_waypoint_label(metadata: &object::Metadata) -> Option<Name> {
-    let waypoint = metadata.labels.get("istio.io/use-waypoint")?;
+/// Returns the labels of a Service or ServiceEntry that concern its waypoint, if it has any.
+pub(super) fn lower_waypoint_label(metadata: &object::Metadata) -> Option<Box<WaypointLabels>> {
     let namespace = metadata.labels.get("istio.io/use-waypoint-namespace");
-    Some(to_name(&namespace.map_or_else(|| waypoint.clone(), |namespace| format!("{namespace}/{waypoint}"))))
+    let name = metadata
+        .labels
+        .get("istio.io/use-waypoint")
+        .map(|name| to_name(&namespace.map_or_else(|| name.clone(), |namespace| format!("{namespace}/{name}"))));
+    let for_gateways = metadata.labels.get("istio.io/ingress-use-waypoint").map(|own| parse_go_bool(own) == Some(true));
+    (name.is_some() || for_gateways.is_some()).then(|| Box::new(WaypointLabels { name, for_gateways }))
 }
 
 /// Returns whether the Service prefers endpoints near the client. The preference is set in the field

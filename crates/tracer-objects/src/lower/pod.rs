@@ -96,7 +96,7 @@ pub fn raise_ended_pod(pod: &Pod) -> object::Pod {
     let mut containers = Vec::new();
     match &**enrolment {
         Enrolment::None => {}
-        Enrolment::Ambient(AmbientCapture { inbound, dns }) => {
+        Enrolment::Ambient(AmbientCapture { inbound, dns, is_pending: _ }) => {
             annotate("ambient.istio.io/redirection", "enabled".to_owned());
             annotate("ambient.istio.io/bypass-inbound-capture", (!inbound).to_string());
             annotate("ambient.istio.io/dns-capture", dns.to_string());
@@ -192,7 +192,7 @@ fn lower_enrolment(metadata: &Metadata, spec: &PodSpec, values: &mut ValueParser
     let proxy = proxy.filter(|_| !is_proxyless_grpc(metadata, spec));
     let (Some(proxy), Some(status)) = (proxy, annotations.get(INJECTION_STATUS)) else {
         return match annotations.get("ambient.istio.io/redirection") {
-            Some("enabled") => Enrolment::Ambient(lower_ambient_capture(annotations, values)),
+            Some("enabled" | "pending") => Enrolment::Ambient(lower_ambient_capture(annotations, values)),
             _ => Enrolment::None,
         };
     };
@@ -257,6 +257,7 @@ fn lower_ambient_capture(annotations: &Annotations, values: &mut ValueParser) ->
     AmbientCapture {
         inbound: setting("ambient.istio.io/bypass-inbound-capture").map_or(defaults.inbound, |bypass| !bypass),
         dns: setting("ambient.istio.io/dns-capture").unwrap_or(defaults.dns),
+        is_pending: annotations.get("ambient.istio.io/redirection") == Some("pending"),
     }
 }
 

@@ -250,7 +250,7 @@ fn reads_the_selector_or_the_targets_of_a_policy() {
 fn reads_the_waypoint_of_a_service_entry() {
     let entry = "{apiVersion: networking.istio.io/v1, kind: ServiceEntry, spec: {hosts: [a.example]}, metadata: {name: \
                  a, namespace: shop, labels: {istio.io/use-waypoint: way, istio.io/use-waypoint-namespace: egress}}}";
-    assert_eq!(fact_as!(ServiceEntry, entry).waypoint.as_deref(), Some("egress/way"));
+    assert_eq!(fact_as!(ServiceEntry, entry).waypoint, Some("egress/way".into()));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 /// A change of objects, or a request for policies.
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("change").args(["filename", "delete", "strict", "network_policies"]).required(true).multiple(true))]
+#[command(group = ArgGroup::new("change").args(["filename", "delete", "ambient", "strict", "network_policies"]).required(true).multiple(true))]
 pub struct ImpactArgs {
     /// Evaluate `kubectl apply` with these manifests: a file, a directory, or - for stdin; may be repeated
     #[arg(short, long, value_name = "FILE|DIR|-", num_args = 1..)]
@@ -22,6 +22,9 @@ pub struct ImpactArgs {
     /// Evaluate the deletion of an object, as in --delete Service shop/web or --delete deploy/web; may be repeated
     #[arg(long, num_args = 1..=2, value_names = ["KIND", "NAMESPACE/NAME"])]
     pub delete: Vec<String>,
+    /// Evaluate the move of this namespace from sidecars to ambient mode, and print the commands for it
+    #[arg(long, value_name = "NAMESPACE", conflicts_with_all = ["strict", "network_policies"])]
+    pub ambient: Option<String>,
     /// Show for each namespace whether it can require mutual TLS today, and with which policies
     #[arg(long, conflicts_with_all = ["filename", "delete", "calls"])]
     pub strict: bool,

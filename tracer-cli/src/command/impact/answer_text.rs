@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::fmt::{self, Write};
 use tracer_api::{
     AllClear, CallImpact, Conclusion, Coverage, ImpactAnswer, ImpactBasis, ImpactCaller, ImpactFixes, ImpactGroup,
-    ImpactVerdict, ObjectImpact, RouteImpact,
+    ImpactMigration, ImpactVerdict, MigrationLoss, ObjectImpact, RouteImpact,
 };
 
 /// The largest width of text, even in a wider terminal. Longer lines are hard to read.
@@ -94,6 +94,9 @@ fn write_answer(answer: &ImpactAnswer, coverage: &Coverage, columns: usize, out:
     if let Some(fixes) = fixes {
         let breaks_routes = routes.iter().any(|route| route.effect == "breaks");
         write_fixes(fixes, coverage.conclude(!cut_off.is_empty() || breaks_routes), columns, out)?;
+    }
+    if let Some(migration) = &answer.migration {
+        write_migration(migration, columns, out)?;
     }
     write_coverage(coverage, columns, out)
 }
@@ -252,6 +255,33 @@ fn write_fixes(fixes: &ImpactFixes, conclusion: Conclusion, columns: usize, out:
         fix.restarts.join(", ")
     );
     write_wrapped(&text, "Warning: ", columns, None, out)
+}
+
+fn write_migration(migration: &ImpactMigration, columns: usize, out: &mut String) -> fmt::Result {
+    let ImpactMigration { namespace, losses, breaks, breaks_until_restart, undecided, fix } = migration;
+    if !losses.is_empty() {
+        writeln!(out, "\n{BOLD}Without sidecars:{BOLD:#}")?;
+    }
+    for MigrationLoss { says, kept_by_waypoint, .. } in losses {
+        let way = if *kept_by_waypoint { "The waypoint below keeps it." } else { "The commands do not keep it." };
+        write_wrapped(&format!("{says} {way}"), "  - ", columns, None, out)?;
+    }
+    let results = [
+        (breaks, "would still break"),
+        (breaks_until_restart, "would fail until the restarts end"),
+        (undecided, "cannot be predicted"),
+    ];
+    let results = results.into_iter().filter(|(number, _)| **number > 0);
+    let results: Vec<String> = results.map(|(number, what)| format!("{} {what}", count(*number, "call"))).collect();
+    let result = if results.is_empty() { String::new() } else { format!(" With them, {}.", results.join(", and ")) };
+    if fix.commands.is_empty() {
+        return Ok(());
+    }
+    writeln!(out)?;
+    let heading = format!("These commands move namespace {namespace}, in this order.{result}");
+    write_wrapped(&heading, "", columns, Some(BOLD), out)?;
+    writeln!(out)?;
+    write_commands(&fix.lowers_protection, &fix.warnings, &fix.commands, columns, out)
 }
 
 /// Writes commands, and above them what to know before running them.

@@ -4,6 +4,7 @@ use super::answer_text;
 use super::coverage::{FactsLimits, UnknownEffects};
 use super::groups::{UNTIL_RESTART, describe_old_route};
 use super::guard::ImpactGuard;
+use super::migration::Change;
 use super::review::{ChangeReview, ReviewedCall, can_change_listeners, rank};
 use crate::command::AnswerFormat;
 use crate::command::batch::{QuestionReader, error_line};
@@ -15,7 +16,7 @@ use anyhow::anyhow;
 use serde_json::Value;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::io::{Read, Write};
-use tracer_api::{BatchError, CallImpact, Coverage, Gap, GuardStatus};
+use tracer_api::{BatchError, CallImpact, ClusterFlags, Coverage, Gap, GuardStatus};
 use tracer_istio::assumed::hide_placeholders;
 use tracer_istio::gap::GapKind;
 use tracer_istio::impact::{Effect, OldRoute, TrackedCall};
@@ -57,7 +58,7 @@ struct Question {
 /// An invalid line gets an error as its answer. The command then fails, but only after the last line.
 pub fn impact_on_calls<R: Read>(
     facts: ClusterSnapshot,
-    manifests: &Manifests,
+    change: Change<'_>,
     files: impl IntoIterator<Item = Result<(String, R), CommandError>>,
     options: CallsOptions,
     out: &mut (impl Write + ?Sized),
@@ -90,6 +91,11 @@ pub fn impact_on_calls<R: Read>(
     if lines.is_empty() {
         return Err(CommandError::input(anyhow!("cannot evaluate the change: the file of --calls has no call")));
     }
+    let manifests = &*change.resolve(&index)?;
+    let calls: Vec<&TrackedCall> = lines.iter().flatten().flat_map(|question| &question.calls).collect();
+    let migration = change.review(&mut index, &calls, &ClusterFlags::default(), NOW)?;
+    let losses = migration.map(|own| own.losses).unwrap_or_default();
+    losses.iter().for_each(|loss| warn!("{}", loss.says));
     let (mut review, mut changed) = ChangeReview::new(&mut index, manifests, NOW)?;
     if can_change_listeners(manifests) {
         let scope = NameScope { directory: PodDirectory::default(), ..scope };
@@ -112,7 +118,8 @@ pub fn impact_on_calls<R: Read>(
     coverage.extend(review.cut_off.iter().map(|says| Gap::new(GapKind::Lifeline, says)));
     let mut codes = HashSet::new();
     let common: Vec<Gap> = coverage.gaps().into_iter().filter(|gap| codes.insert(gap.code.clone())).collect();
-    let (mut text, mut has_problems, mut rest) = (String::new(), !review.cut_off.is_empty(), &reviewed[..]);
+    let (mut text, mut has_problems, mut rest) =
+        (String::new(), !review.cut_off.is_empty() || !losses.is_empty(), &reviewed[..]);
     if review.routes.has_problems(&guard) {
         has_problems = true;
         for line in answer_text::list_routes(&review.routes.list_affected()) {

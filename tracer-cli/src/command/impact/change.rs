@@ -6,6 +6,7 @@ use super::coverage::{UnknownEffects, qualify_summary};
 use super::fixes::{add_repairs, is_applicable};
 use super::groups::{self, EvaluatedConnection, group_by_namespace, group_connections};
 use super::guard::ImpactGuard;
+use super::migration::{self, Change};
 use super::review::{ChangeReview, can_change_listeners, describe_blind_spots};
 use crate::command::text::count;
 use std::collections::{BTreeMap, HashSet};
@@ -14,7 +15,6 @@ use tracer_api::{
 };
 use tracer_istio::gap::GapKind;
 use tracer_istio::impact::{CallChange, Effect, RepairMeans, TrackedCall};
-use tracer_objects::Manifests;
 use tracer_program::exit::CommandError;
 
 /// The largest number of broken connections for which `impact` searches a fix. More would take too long, because each
@@ -24,18 +24,20 @@ const MAX_SEARCHES: usize = 64;
 /// Returns the impact of a change, what it covers, and the status of the guard.
 pub(super) fn evaluate_change(
     input: ImpactInput,
-    manifests: &Manifests,
+    change: Change<'_>,
     guard: &ImpactGuard,
 ) -> Result<(ImpactAnswer, Coverage, GuardStatus), CommandError> {
     let ImpactInput { mut index, as_of, limits, assumed, seen, cluster } = input;
+    let manifests = &*change.resolve(&index)?;
     let mut connections = EvaluatedConnection::predict_all(&index, &seen, as_of);
     if can_change_listeners(manifests) {
         for connection in &mut connections {
             connection.open(&index, as_of);
         }
     }
-    let (mut review, mut changed) = ChangeReview::new(&mut index, manifests, as_of)?;
     let calls: Vec<&TrackedCall> = connections.iter().filter_map(|own| own.call.as_ref().ok()).collect();
+    let migration = change.review(&mut index, &calls, &cluster, as_of)?;
+    let (mut review, mut changed) = ChangeReview::new(&mut index, manifests, as_of)?;
     let mut reviewed = review.evaluate(&mut changed, &calls).into_iter();
     for connection in &mut connections {
         connection.set_change(if connection.call.is_ok() { reviewed.next() } else { None });
@@ -47,7 +49,7 @@ pub(super) fn evaluate_change(
     let objects = changed.objects().to_vec();
     let (mut groups, members) = group_connections(&connections);
     let mut fixes = None;
-    if connections.iter().any(EvaluatedConnection::needs_repair) {
+    if migration.is_none() && connections.iter().any(EvaluatedConnection::needs_repair) {
         if !can_change_listeners(manifests) {
             // A fix can change the listeners. So far, they are as before the change.
             for connection in &mut connections {
@@ -89,15 +91,22 @@ pub(super) fn evaluate_change(
     }
     let is_problem =
         |own: &EvaluatedConnection| own.change.as_ref().is_some_and(|change| guard.is_problem(own.effect, change));
-    let has_problems =
-        !review.cut_off.is_empty() || review.routes.has_problems(guard) || connections.iter().any(is_problem);
+    let losses = migration.as_ref().and_then(migration::summarize);
+    let has_problems = losses.is_some()
+        || !review.cut_off.is_empty()
+        || review.routes.has_problems(guard)
+        || connections.iter().any(is_problem);
     let (conclusion, gaps) = (coverage.conclude(has_problems), coverage.gaps());
     let not_evaluated: Vec<String> = review.gaps.iter().map(|gap| gap.text.clone()).collect();
     let diverted = connections.iter().filter(|own| own.diversion().is_some()).count() as u64;
     let answer = ImpactAnswer {
         version: VERSION.into(),
         summary: qualify_summary(
-            &summarize(&effects, diverted, &review, conclusion),
+            &[summarize(&effects, diverted, &review, conclusion)]
+                .into_iter()
+                .chain(losses)
+                .collect::<Vec<_>>()
+                .join("; "),
             limits.is_mesh_assumed(),
             gaps.len(),
         ),
@@ -114,6 +123,7 @@ pub(super) fn evaluate_change(
         namespaces: group_by_namespace(&connections),
         groups,
         fixes,
+        migration,
         gaps,
         conclusion: conclusion.code(),
     };

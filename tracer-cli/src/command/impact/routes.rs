@@ -87,11 +87,8 @@ pub(super) fn find_blind_spots(
     }
     let index = facts.index();
     for ((kind, key), action) in &changed {
-        let is_unsimulated = match kind {
-            Kind::Ingress => matches!(action, ObjectAction::Configured | ObjectAction::Deleted),
-            Kind::Gateway => before.waypoints.contains(key) || after.waypoints.contains(key),
-            _ => false,
-        };
+        let is_unsimulated =
+            *kind == Kind::Ingress && matches!(action, ObjectAction::Configured | ObjectAction::Deleted);
         gaps.extend(is_unsimulated.then(|| format!("the effect of {} {key} is not simulated", kind.api_name())));
     }
     for object in facts.objects().iter().filter(|own| own.kind == Kind::Ingress && own.action != ObjectAction::Deleted)

@@ -7,7 +7,7 @@
 use super::series::{NO_ANSWER, ProblemKey, Report, ReportKind, Series};
 use jiff::SignedDuration;
 use std::collections::{BTreeSet, HashMap};
-use tracer_istio::verdict::Cause;
+use tracer_istio::verdict::{Cause, Reason};
 
 /// The longest time between two reports of one request. A verdict may take 12 seconds, and the clocks of nodes differ.
 pub(super) const MAX_DISTANCE: SignedDuration = SignedDuration::from_secs(15);
@@ -100,10 +100,12 @@ fn find_counterparts(series: &[Series]) -> Vec<Vec<Counterpart>> {
 }
 
 /// Returns whether two series about one server can have the same requests. Two reports of a flow without failed
-/// requests are left alone: they are matched exactly by their handshake, unless the connect failed.
+/// requests are left alone: they are matched exactly by their handshake, unless the connect failed or a tunnel hides
+/// it.
 pub(super) fn is_same_call(source: &Series, destination: &Series) -> bool {
     let client = destination.client_ip;
-    (source.key.has_failure || destination.key.has_failure || destination.is_only_syn)
+    let is_tunnelled = destination.key.problem.reason.as_deref() == Some(Reason::AmbientHbone.code());
+    (source.key.has_failure || destination.key.has_failure || destination.is_only_syn || is_tunnelled)
         && (client.is_unspecified() || client == source.client_ip)
         && source.key.problem.traffic == destination.key.problem.traffic
         && source.server_pod.as_ref().zip(destination.server_pod.as_ref()).is_none_or(|(one, other)| one == other)

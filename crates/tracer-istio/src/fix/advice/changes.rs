@@ -52,6 +52,13 @@ fn describe_change(ObjectChange { before, after, .. }: &ObjectChange) -> Vec<Pat
         (Some(_), Fact::DestinationRule(_)) => format!("corrects the TLS mode in {object}"),
         (None, Fact::DestinationRule(_)) => format!("sets the port's TLS mode in the new {object}"),
         (_, Fact::Sidecar(_)) => format!("adds the Service's host to `egress` of {object}"),
+        (None, Fact::Gateway(_)) => format!("creates the waypoint {}", after.key()),
+        (None, Fact::AuthorizationPolicy(new)) if new.targets.is_empty() => {
+            format!("admits the waypoint to the pods in the new {object}")
+        }
+        (None, Fact::AuthorizationPolicy(_)) => format!("copies the pods' rules to the waypoint as {object}"),
+        (Some(_), Fact::AuthorizationPolicy(_)) => format!("removes `spiffe://` from the principals of {object}"),
+        (Some(_), Fact::RequestAuthentication(_)) => format!("attaches {object} to the waypoint"),
         (_, Fact::Pod(_)) => format!("sets the label `security.istio.io/tlsMode` of {object}"),
         (None, _) => format!("creates {object}"),
         (Some(_), _) => format!("changes {object}"),
@@ -72,6 +79,11 @@ fn describe_service(old: &Service, new: &Service, object: &str) -> Vec<PatchPart
     }
     if let Some(added) = new.ports.get(old.ports.len()..).filter(|added| !added.is_empty()) {
         parts.push((None, format!("adds {} to {object}", describe_ports(added.iter().map(|port| port.port)))));
+    }
+    let [before, after] = [old, new].map(|service| service.waypoint.clone().unwrap_or_default());
+    if before != after {
+        let label = if before.name == after.name { "ingress-use-waypoint" } else { "use-waypoint" };
+        parts.push((None, format!("sets the label `istio.io/{label}` of {object}")));
     }
     if old.export_to != new.export_to {
         parts.push((None, format!("adds the client's namespace to `exportTo` of {object}")));

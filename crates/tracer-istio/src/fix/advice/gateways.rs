@@ -1,6 +1,6 @@
 //! Advice for a call that passes a gateway.
 
-use super::{CaseTexts, denials, policies, routes};
+use super::{CaseTexts, ambient, denials, policies, routes};
 use crate::fix::context::FixContext;
 use crate::fix::gateway::{GatewayEdit, find_edit};
 use crate::fix::phrases::name_some;
@@ -34,7 +34,7 @@ pub(super) fn describe_at_gateway(
         (_, Some(Cause::DestinationRuleDisable | Cause::DestinationRule)) => {
             policies::describe_destination_rule(context)
         }
-        _ => None,
+        _ => cause.and_then(|cause| ambient::describe(context, outcome.reason, cause)),
     };
     let mut texts = texts.unwrap_or_default();
     let behind = texts.explanation.as_deref().unwrap_or(general.explanation);

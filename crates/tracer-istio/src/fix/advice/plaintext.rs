@@ -9,6 +9,7 @@ use crate::fix::obstacles::{
 use crate::fix::phrases::describe_ports;
 use crate::fix::side_effects::name_opaque_losses;
 use crate::mesh::capture::{CaptureBypass, check_outbound};
+use crate::mesh::enrolment::awaits_capture;
 use crate::mesh::facts::Enrolment;
 use crate::mesh::port_hints::PodPort;
 use crate::verdict::{Cause, Reason};
@@ -22,6 +23,9 @@ pub(super) fn describe_way_to_mtls(context: &FixContext<'_>) -> Option<String> {
     let is_ambient_server = server.is_some_and(|server| matches!(*server.enrolment, Enrolment::Ambient(_)));
     Some(match &*pod.enrolment {
         Enrolment::Gateway => return None,
+        Enrolment::None if awaits_capture(context.index, pod) => {
+            format!("Repair Istio's CNI agent on node {}, which has not captured {client}", pod.node)
+        }
         Enrolment::None if is_ambient_server => format!("Add {client} to the mesh"),
         Enrolment::None => format!("Inject a sidecar into {client}"),
         Enrolment::Ambient(_) => {

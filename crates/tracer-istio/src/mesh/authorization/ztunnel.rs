@@ -4,8 +4,10 @@
 //! ztunnel evaluates (ztunnel's `rbac.rs`). This form has only the addresses, the port and the client's identity.
 //! ztunnel ignores policies with the actions CUSTOM and AUDIT.
 
-use super::{AccessDecision, AccessDoubt, AccessRequest, Enforcer, RuleEvaluation, decide, matches_pattern};
-use crate::mesh::facts::{Attribute, AttributeMatch, AuthorizationPolicy, AuthorizationRule, Labels, MeshConfig};
+use super::{AccessDecision, AccessDoubt, AccessRequest, Denial, Enforcer, RuleEvaluation, decide, matches_pattern};
+use crate::mesh::facts::{
+    Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Labels, MeshConfig,
+};
 use crate::mesh::request::{MaybeMatch, all_match, any_matches};
 
 /// Applies the policies to a connection (`assert_rbac` in ztunnel's `state.rs`).
@@ -31,6 +33,85 @@ pub(crate) fn check_connection<'a>(
     let doubt = AccessDoubt::DependsOn("whether istiod applies its empty selector in ambient mode");
     let doubts = uncertain.iter().map(|policy| (&policy.key, doubt.clone())).collect();
     AccessDecision { doubts, ..AccessDecision::default() }
+}
+
+/// The start of an identity in a certificate. A policy must leave it out.
+pub(crate) const SCHEME: &str = "spiffe://";
+
+/// Returns whether a rule has a condition that only a proxy which reads HTTP can check.
+pub(crate) fn needs_http(rule: &AuthorizationRule) -> bool {
+    conditions(rule).any(|own| own.attribute.is_http_only() || own.attribute == Attribute::RemoteIp)
+}
+
+/// Returns whether a DENY rule loses conditions in ztunnel, and can still match with the others.
+pub(crate) fn denies_more(rule: &AuthorizationRule) -> bool {
+    let remains = |item: &Vec<AttributeMatch>| item.iter().any(|own| is_supported(&own.attribute));
+    needs_http(rule)
+        && rule.when.iter().all(|own| is_supported_in_when(&own.attribute))
+        && [&rule.from, &rule.to].into_iter().all(|items| items.is_empty() || items.iter().any(remains))
+}
+
+/// Returns whether the denial comes from a rule with conditions on HTTP: a DENY rule that has lost them, or an ALLOW
+/// rule that istiod has dropped, and whose other conditions the connection meets.
+pub(crate) fn has_http_rule(
+    mesh: &MeshConfig,
+    policies: &[&AuthorizationPolicy],
+    request: &AccessRequest<'_>,
+    denial: Denial<'_>,
+) -> bool {
+    if let Some(position) = denial.rule {
+        return policies.iter().any(|own| own.key == *denial.policy && needs_http(&own.rules[position]));
+    }
+    let without_http = |policy: &&AuthorizationPolicy| {
+        let mut rules: Vec<_> = policy.rules.iter().filter(|rule| needs_http(rule)).cloned().collect();
+        for AuthorizationRule { from, to, when } in &mut rules {
+            when.retain(|own| is_supported_in_when(&own.attribute));
+            for items in [from, to] {
+                items.iter_mut().for_each(|item| item.retain(|own| is_supported(&own.attribute)));
+                if items.iter().any(Vec::is_empty) {
+                    items.clear();
+                }
+            }
+        }
+        AuthorizationPolicy { rules, ..AuthorizationPolicy::clone(policy) }
+    };
+    let allowing = policies.iter().filter(|own| own.action == AuthorizationAction::Allow && own.needs_waypoint());
+    allowing.map(without_http).any(|policy| check_connection(mesh, &[&policy], request).denied_by.is_none())
+}
+
+/// Returns an ALLOW policy that names the client's principal with [`SCHEME`] in front.
+pub(crate) fn find_principal_with_scheme<'a>(
+    policies: &[&'a AuthorizationPolicy],
+    request: &AccessRequest<'_>,
+) -> Option<&'a AuthorizationPolicy> {
+    let principal = request.peer?.principal();
+    let mut allowing = policies.iter().copied().filter(|own| own.action == AuthorizationAction::Allow);
+    allowing.find(|own| own.principals_with_scheme().any(|pattern| matches_pattern(pattern, &principal)))
+}
+
+fn conditions(AuthorizationRule { from, to, when }: &AuthorizationRule) -> impl Iterator<Item = &AttributeMatch> {
+    from.iter().chain(to).flatten().chain(when)
+}
+
+impl AuthorizationPolicy {
+    /// Returns whether ztunnel cannot enforce the policy as it is written.
+    pub(crate) fn needs_waypoint(&self) -> bool {
+        match self.action {
+            AuthorizationAction::Audit => false,
+            AuthorizationAction::Custom { .. } => true,
+            _ => self.rules.iter().any(needs_http),
+        }
+    }
+
+    pub(crate) fn has_scheme(&self) -> bool {
+        self.principals_with_scheme().next().is_some()
+    }
+
+    /// Returns the principals that begin with [`SCHEME`], without it.
+    fn principals_with_scheme(&self) -> impl Iterator<Item = &str> {
+        let own = self.rules.iter().flat_map(conditions).filter(|own| own.attribute == Attribute::SourcePrincipal);
+        own.flat_map(|own| &own.values).filter_map(|value| value.strip_prefix(SCHEME))
+    }
 }
 
 impl RuleEvaluation<'_> {
@@ -65,8 +146,7 @@ impl RuleEvaluation<'_> {
     /// to port 80, but a DENY rule with only `{methods: [POST]}` denies nothing.
     fn matches_item(&self, conditions: &[AttributeMatch]) -> MaybeMatch {
         let remains = |AttributeMatch { attribute, values, not_values }: &&AttributeMatch| {
-            (is_supported_in_when(attribute) || *attribute == Attribute::SourceServiceAccount)
-                && values.iter().chain(not_values).any(|value| attribute.is_valid_value(value))
+            is_supported(attribute) && values.iter().chain(not_values).any(|value| attribute.is_valid_value(value))
         };
         let mut remaining = conditions.iter().filter(remains).peekable();
         if remaining.peek().is_none() { Some(false) } else { all_match(remaining.map(|known| self.condition(known))) }
@@ -82,6 +162,10 @@ impl RuleEvaluation<'_> {
             _ => matches_pattern(value, &peer.principal()),
         })
     }
+}
+
+fn is_supported(attribute: &Attribute) -> bool {
+    is_supported_in_when(attribute) || *attribute == Attribute::SourceServiceAccount
 }
 
 /// Returns whether ztunnel supports this attribute as a key of `when` (`l4WhenAttributes`).

@@ -66,6 +66,8 @@ pub struct Gateway {
     pub listeners: Vec<GatewayListener>,
     /// The IP addresses and DNS names in `status.addresses`.
     pub addresses: Vec<Name>,
+    /// The label `istio.io/waypoint-for`.
+    pub waypoint_for: Option<Name>,
     pub manager: Option<Manager>,
 }
 
@@ -117,6 +119,8 @@ pub struct GatewayClass {
     /// The namespace is empty.
     pub key: ObjectKey,
     pub controller: Name,
+    /// The label `istio.io/waypoint-for`, for the Gateways that lack it.
+    pub waypoint_for: Option<Name>,
 }
 
 /// The Gateway API's kind `ReferenceGrant`: objects of other namespaces may refer to objects of its own.

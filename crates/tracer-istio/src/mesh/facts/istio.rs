@@ -1,5 +1,6 @@
 //! Istio's networking kinds.
 
+use super::WaypointLabels;
 use super::{ConnectionPool, ExportTo, Labels, Manager, ObjectKey, OutboundPolicy, RouteTimeouts, Timestamp};
 use crate::net::Name;
 use ipnet::IpNet;
@@ -78,8 +79,7 @@ pub struct ServiceEntry {
     pub workload_selector: Option<Labels>,
     pub export_to: Option<ExportTo>,
     pub subject_alt_names: Vec<Name>,
-    /// The label `istio.io/use-waypoint`, as `name` or `namespace/name`.
-    pub waypoint: Option<Name>,
+    pub waypoint: Option<Box<WaypointLabels>>,
 }
 
 /// A port of a ServiceEntry or Sidecar.

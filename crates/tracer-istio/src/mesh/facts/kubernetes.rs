@@ -245,7 +245,7 @@ pub enum Enrolment {
     Sidecar(SidecarProxy),
     /// A gateway or waypoint: a proxy without capture rules.
     Gateway,
-    /// The pod has the annotation `ambient.istio.io/redirection: enabled`.
+    /// The pod has the annotation `ambient.istio.io/redirection`, with the value `enabled` or `pending`.
     Ambient(AmbientCapture),
     None,
 }
@@ -259,11 +259,13 @@ pub struct AmbientCapture {
     /// Whether ztunnel's own DNS server answers the pod's DNS queries over TCP. The annotation
     /// `ambient.istio.io/dns-capture: "false"` turns this off.
     pub dns: bool,
+    /// The annotation's value is `pending`: the pod's connections are redirected, but no ztunnel has accepted the pod.
+    pub is_pending: bool,
 }
 
 impl Default for AmbientCapture {
     fn default() -> Self {
-        Self { inbound: true, dns: true }
+        Self { inbound: true, dns: true, is_pending: false }
     }
 }
 
@@ -320,6 +322,21 @@ pub enum Selection<T> {
     Only(Vec<T>),
 }
 
+/// The labels of a Service or ServiceEntry that concern its waypoint.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct WaypointLabels {
+    /// `istio.io/use-waypoint`, as `name` or `namespace/name`.
+    pub name: Option<Name>,
+    /// `istio.io/ingress-use-waypoint`
+    pub for_gateways: Option<bool>,
+}
+
+impl From<&str> for Box<WaypointLabels> {
+    fn from(name: &str) -> Self {
+        Self::new(WaypointLabels { name: Some(name.into()), for_gateways: None })
+    }
+}
+
 #[derive(Clone, PartialEq, Debug)]
 pub struct Service {
     pub key: ObjectKey,
@@ -329,8 +346,7 @@ pub struct Service {
     pub selector: Labels,
     /// The annotation `networking.istio.io/exportTo`. `None`: the default of the mesh configuration applies.
     pub export_to: Option<ExportTo>,
-    /// The label `istio.io/use-waypoint`, as `name` or `namespace/name`.
-    pub waypoint: Option<Name>,
+    pub waypoint: Option<Box<WaypointLabels>>,
     /// `publishNotReadyAddresses`: all endpoints count as ready.
     pub publish_not_ready: bool,
     /// The Service prefers nearby endpoints, for example those in the client's zone. The field `trafficDistribution` or

@@ -53,7 +53,10 @@ pub(crate) fn check_attachment(
     } else if !names_server(&routes.gateways, namespace, server) {
         return Err(Detachment::OtherGateway);
     }
-    if server.as_listener().is_some_and(|listener| !takes_namespace(scope.index, server, listener, namespace)) {
+    if server
+        .as_listener()
+        .is_some_and(|listener| !admits_namespace(scope.index, listener, &server.gateway().1.namespace, namespace))
+    {
         return Err(Detachment::Namespace);
     }
     scope.virtual_service_export_rank(routes).ok_or(Detachment::Hidden)?;
@@ -120,9 +123,10 @@ fn takes_kind(server: AnyServer<'_>, listener: &GatewayListener, kind: Kind) -> 
     is_supported && listener.kinds.as_ref().is_none_or(|kinds| kinds.contains(&kind))
 }
 
-fn takes_namespace(index: &Index, server: AnyServer<'_>, listener: &GatewayListener, namespace: &Name) -> bool {
+/// Returns whether `allowedRoutes` of a listener in the namespace `home` admits this namespace.
+pub(crate) fn admits_namespace(index: &Index, listener: &GatewayListener, home: &Name, namespace: &Name) -> bool {
     match &listener.namespaces {
-        RouteNamespaces::Same => server.gateway().1.namespace == *namespace,
+        RouteNamespaces::Same => home == namespace,
         RouteNamespaces::All => true,
         RouteNamespaces::Selector(selector) => {
             // The API server gives every namespace this label, but a manifest lacks it.

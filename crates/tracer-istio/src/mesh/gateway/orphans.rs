@@ -40,7 +40,7 @@ pub enum OrphanFault {
 type ServedGateways<'a> = BTreeMap<(Kind, ObjectKey), Vec<(ProxyScope<'a>, AnyServer<'a>)>>;
 
 /// Returns whether a Gateway of the Gateway API is a waypoint.
-pub(crate) fn is_waypoint(index: &Index, gateway: &Gateway) -> bool {
+pub fn is_waypoint(index: &Index, gateway: &Gateway) -> bool {
     find_controller(index, gateway) == Some("istio.io/mesh-controller")
 }
 

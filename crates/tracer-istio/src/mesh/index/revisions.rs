@@ -5,6 +5,7 @@
 //! its revision, and only if the chosen namespace lacks this revision.
 
 use super::Index;
+use crate::mesh::enrolment::{AgentState, NodeAgent};
 use crate::mesh::facts::{
     ControlPlane, DEFAULT_REVISION, Enrolment, INJECTOR_NAME, InjectionWebhook, MeshConfig, MeshConfigMap, MeshSetting,
     ObjectKey, OutboundPolicy, Pod, Timestamp, USUAL_ISTIO_NAMESPACES, name_for_revision,
@@ -20,8 +21,8 @@ const REVISION_LABEL: &str = "istio.io/rev";
 const TAG_SERVICE: &str = "istiod-revision-tag-";
 /// The start of the name of the shared ConfigMap on AKS. The revision follows.
 const AKS_SHARED_CONFIG: &str = "istio-shared-configmap-";
-/// The namespaces in which ztunnel runs on some platforms, instead of istiod's.
-const ZTUNNEL_NAMESPACES: [&str; 2] = ["kube-system", "ztunnel"];
+/// The namespaces in which ztunnel and istio-cni run on some platforms, instead of istiod's.
+const AGENT_NAMESPACES: [&str; 3] = ["kube-system", "ztunnel", "istio-cni"];
 /// The largest number of revisions. A real mesh has two or three.
 const MAX_REVISIONS: usize = 16;
 
@@ -46,8 +47,8 @@ pub(super) struct Revisions {
     pub(super) webhooks: HashMap<Name, InjectionWebhook>,
     /// The keys of the Services whose names begin with `istiod`.
     pub(super) services: BTreeSet<ObjectKey>,
-    /// The ztunnels of each node, with the revision or tag that they name.
-    ztunnels: HashMap<Name, Vec<(ObjectKey, Option<Name>)>>,
+    /// The pods of each node that look like an agent of ambient mode.
+    agents: HashMap<Name, Vec<AgentPod>>,
     /// The main revision comes first. It configures the proxies that name no revision.
     known: Vec<Revision>,
     /// The position in `known` of each tag's revision.
@@ -59,6 +60,9 @@ pub(super) struct Revisions {
     /// Istio's defaults, for a cluster without a known control plane.
     fallback: Revision,
 }
+
+/// A pod of ztunnel or istio-cni, with the revision or tag that it names.
+type AgentPod = (NodeAgent, ObjectKey, Option<Name>);
 
 impl Default for Revisions {
     fn default() -> Self {
@@ -76,7 +80,7 @@ impl Default for Revisions {
             deployments: BTreeMap::new(),
             webhooks: HashMap::default(),
             services: BTreeSet::new(),
-            ztunnels: HashMap::default(),
+            agents: HashMap::default(),
             known: Vec::new(),
             tags: BTreeMap::new(),
             remote_istiod: None,
@@ -101,21 +105,21 @@ impl Revisions {
         self.known.get(self.tags.get(name).copied().or_else(|| self.position(name))?)
     }
 
-    /// Records the revision of a pod that looks like a ztunnel.
+    /// Records a pod that looks like an agent.
     pub(super) fn add_pod(&mut self, pod: &Pod) {
         let named = || pod.template.revision.as_ref().or(pod.labels.get(REVISION_LABEL));
-        if is_ztunnel(pod) && !pod.gone {
-            self.ztunnels.entry(pod.node.clone()).or_default().push((pod.key.clone(), named().cloned()));
+        if let Some(agent) = NodeAgent::of(pod).filter(|_| !pod.gone) {
+            self.agents.entry(pod.node.clone()).or_default().push((agent, pod.key.clone(), named().cloned()));
         }
     }
 
     pub(super) fn remove_pod(&mut self, pod: &Pod) {
-        if is_ztunnel(pod)
-            && let Some(on_node) = self.ztunnels.get_mut(&pod.node)
+        if NodeAgent::of(pod).is_some()
+            && let Some(on_node) = self.agents.get_mut(&pod.node)
         {
-            on_node.retain(|(key, _)| *key != pod.key);
+            on_node.retain(|(_, key, _)| *key != pod.key);
             if on_node.is_empty() {
-                self.ztunnels.remove(&pod.node);
+                self.agents.remove(&pod.node);
             }
         }
     }
@@ -152,10 +156,6 @@ impl Revisions {
     }
 }
 
-fn is_ztunnel(pod: &Pod) -> bool {
-    *pod.enrolment == Enrolment::None && pod.labels.get("app").is_some_and(|app| *app == "ztunnel")
-}
-
 impl Index {
     /// Returns the revision that configures proxies without a revision of their own.
     pub fn main_revision(&self) -> &Revision {
@@ -179,24 +179,40 @@ impl Index {
         own == name || self.revisions.find_labelled(name).is_some_and(|tagged| tagged.istiod.revision == *own)
     }
 
-    fn ztunnels_on(&self, node: &str) -> impl DoubleEndedIterator<Item = &(ObjectKey, Option<Name>)> + use<'_> {
+    /// Returns whether a pod that looks like this agent is in a namespace in which users cannot create one.
+    fn is_agent(&self, agent: NodeAgent, (own, key, _): &AgentPod) -> bool {
         let home = &self.main_revision().istiod.key.namespace;
-        let all = self.revisions.ztunnels.get(node).into_iter().flatten();
-        all.filter(move |(key, _)| key.namespace == *home || ZTUNNEL_NAMESPACES.contains(&&*key.namespace))
+        *own == agent && (key.namespace == *home || AGENT_NAMESPACES.contains(&&*key.namespace))
     }
 
-    /// Returns a ztunnel of the node, if none of its ztunnels is ready.
-    pub(crate) fn find_unready_ztunnel(&self, node: &str) -> Option<&ObjectKey> {
-        let is_down = self.ztunnels_on(node).all(|(key, _)| self.known_pod(key).is_some_and(|pod| !pod.ready));
-        self.ztunnels_on(node).next().filter(|_| is_down).map(|(key, _)| key)
+    fn agents_on(&self, agent: NodeAgent, node: &str) -> impl DoubleEndedIterator<Item = &AgentPod> + use<'_> {
+        self.revisions.agents.get(node).into_iter().flatten().filter(move |own| self.is_agent(agent, own))
+    }
+
+    /// Returns the state of an agent on a node. Facts without any pod of the agent say nothing about it, unless they
+    /// come from a cluster and the node is this one.
+    pub fn find_agent(&self, agent: NodeAgent, node: &str) -> AgentState<'_> {
+        let pods = self.agents_on(agent, node).filter_map(|(_, key, _)| self.known_pod(key));
+        match pods.max_by_key(|pod| (pod.ready, &pod.key)) {
+            _ if node.is_empty() => return AgentState::Unknown,
+            Some(pod) => return if pod.ready { AgentState::Ready(pod) } else { AgentState::Unready(pod) },
+            None if self.own_node().is_some_and(|own| own == node) => return AgentState::Absent,
+            None => {}
+        }
+        let placed = self.revisions.agents.iter().filter(|(node, _)| !node.is_empty()).flat_map(|(_, pods)| pods);
+        let Some((_, other, _)) = placed.into_iter().find(|own| self.is_agent(agent, own)) else {
+            return AgentState::Unknown;
+        };
+        self.need_namespace(&other.namespace);
+        if self.is_namespace_known(&other.namespace) { AgentState::Absent } else { AgentState::Unknown }
     }
 
     fn find_named_revision(&self, pod: &Pod) -> Option<&Revision> {
         if let Some(injected) = pod.revision() {
             return self.revisions.find_injected(injected);
         }
-        let of_ztunnel =
-            || self.revisions.find_injected(self.ztunnels_on(&pod.node).rev().find_map(|(_, name)| name.as_ref())?);
+        let named = || self.agents_on(NodeAgent::Ztunnel, &pod.node).rev().find_map(|(.., name)| name.as_ref());
+        let of_ztunnel = || self.revisions.find_injected(named()?);
         let by_label = || {
             let of_namespace = || self.namespace(&pod.key.namespace)?.labels.get(REVISION_LABEL);
             self.revisions.find_labelled(pod.labels.get(REVISION_LABEL).or_else(of_namespace)?)

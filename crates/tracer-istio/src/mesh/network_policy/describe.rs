@@ -46,7 +46,8 @@ impl WireCheck<'_> {
         side: &SideCheck<'p>,
     ) -> Option<(bool, bool, &'p NetworkPolicy, usize, &'p NetworkRule)> {
         let (connection, direction) = (&self.connection, side.direction);
-        let peer = connection.subject_and_peer(direction).1;
+        let probe = connection.find_probe_address().filter(|_| side.misses_probes()).map(WireEnd::Outside);
+        let peer = probe.as_ref().unwrap_or(connection.subject_and_peer(direction).1);
         let rules = side.policies.iter().flat_map(|policy| {
             let rules = policy.rules(direction).unwrap_or_default().iter().enumerate();
             rules.map(move |(position, rule)| (*policy, position, rule))
@@ -202,6 +203,10 @@ impl Display for PolicyDoubt {
             PolicyDoubt::BlockCoversPod(cidr) => write!(
                 f,
                 "only the ipBlock {cidr} covers the peer, and some network plugins, such as Cilium, never match a pod with an ipBlock"
+            ),
+            PolicyDoubt::ProbeAddress(ip) => write!(
+                f,
+                "in ambient mode, the node's own connections come from {ip}, which no rule admits, and some network plugins drop them"
             ),
             PolicyDoubt::UnknownPeer => f.write_str("that depends on the peer's address or labels, which are unknown"),
             PolicyDoubt::UnknownNamespace(name) => {

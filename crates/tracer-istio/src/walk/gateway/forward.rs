@@ -18,7 +18,7 @@ use crate::walk::access::{self, GatewayCall, Refusal};
 use crate::walk::context::{CallContext, Trace};
 use crate::walk::hop::{self, SourceEnd};
 use crate::walk::outcome::{Caveat, ClientBytes, Component, Outcomes};
-use crate::walk::{mismatch, source};
+use crate::walk::{mismatch, source, waypoint};
 
 /// The largest number of routes that are followed for a request whose path is unknown.
 const MAX_ROUTES: usize = 64;
@@ -268,7 +268,10 @@ impl<'a> GatewayProxy<'_, 'a> {
                     }
                     path.passage.decided_by = Some(field);
                     return self.join(&path.passage, out, |ends| {
-                        source::connect_to_cluster(onward, *scope, path.source, cluster, Reason::FromGateway, ends);
+                        let port = (cluster.service, cluster.port.number);
+                        if waypoint::simulate_from_gateway(onward, &path.source, port, ends) {
+                            source::connect_to_cluster(onward, *scope, path.source, cluster, Reason::FromGateway, ends);
+                        }
                     });
                 };
                 path.source.decisions.cluster = Some(crate::walk::context::ChosenCluster::new(cluster));

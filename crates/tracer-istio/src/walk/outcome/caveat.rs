@@ -6,6 +6,7 @@ use crate::mesh::facts::{Kind, ObjectKey, UnreadValue, UnsimulatedField};
 use crate::mesh::network_policy::CutLifeline;
 use crate::mesh::release::{NEWEST_CHECKED, OLDEST_CHECKED};
 use crate::net::Name;
+use crate::verdict::Symptom;
 use std::fmt;
 
 /// A reason why an answer may be wrong or incomplete.
@@ -20,8 +21,8 @@ pub enum Caveat {
     /// The simulation's rules were not checked against this version of a sidecar or of its istiod. An answer has at
     /// most one such caveat.
     UncheckedVersion(Name),
-    /// The call passes this waypoint, whose Gateway is not among the facts.
-    Waypoint(ObjectKey),
+    /// The call is delivered, but lacks a protection that was meant for it.
+    Finding(Symptom, String),
     /// An EnvoyFilter or WasmPlugin is attached to the waypoint that the call passes.
     WaypointExtension { kind: Kind, key: ObjectKey },
     /// Wraps an `AuthorizationPolicy` or `UnknownToken` caveat whose policy applies to the waypoint, and not to the
@@ -59,19 +60,23 @@ impl Caveat {
         if let Self::WaypointPolicy(caveat) = self { caveat } else { self }
     }
 
+    pub fn as_finding(&self) -> Option<(Symptom, &str)> {
+        if let Self::Finding(symptom, text) = self { Some((*symptom, text)) } else { None }
+    }
+
     pub fn kind(&self) -> GapKind {
         match self {
             Self::AuthorizationPolicy { .. } | Self::UnknownToken { .. } | Self::WaypointPolicy(_) => GapKind::Policies,
             Self::Extension { .. } | Self::WaypointExtension { .. } => GapKind::Extension,
             Self::UncheckedVersion(_) => GapKind::Version,
-            Self::Waypoint(_) => GapKind::Waypoint,
+            Self::Finding(Symptom::WaypointBypassed, _) => GapKind::Waypoint,
             Self::Unread { .. } => GapKind::UnreadValue,
             Self::Field { field, .. } if field.is_known => GapKind::UnsimulatedField,
             Self::Field { .. } => GapKind::UnknownField,
             Self::Unsimulated(_) => GapKind::Unsimulated,
             Self::NetworkPolicy(_) => GapKind::NetworkPolicy,
             Self::CutLifeline(_) => GapKind::Lifeline,
-            Self::Missing(_) | Self::ChangedFacts => GapKind::Facts,
+            Self::Missing(_) | Self::ChangedFacts | Self::Finding(..) => GapKind::Facts,
             Self::UnseenMatch { .. } => GapKind::OpenOutcome,
             Self::Gap(kind, _) | Self::Injection(kind, _) | Self::Note(kind, _) => *kind,
         }
@@ -82,8 +87,7 @@ impl Caveat {
         match self {
             // The outcomes contain every route that the request may take.
             Self::UnseenMatch { .. }
-            // A call through a waypoint of another namespace has a caveat of its own.
-            | Self::Waypoint(_)
+            | Self::Finding(..)
             | Self::UncheckedVersion(_)
             | Self::Note(..)
             | Self::ChangedFacts => false,
@@ -162,7 +166,6 @@ impl fmt::Display for Caveat {
                 f,
                 "this call uses Istio {version}, but the rules were checked only with {OLDEST_CHECKED} to {NEWEST_CHECKED}"
             ),
-            Caveat::Waypoint(key) => write!(f, "the Gateway of waypoint {key} is not read"),
             Caveat::WaypointExtension { kind, key } => {
                 write!(f, "{} {key} may change the configuration of the waypoint and is not simulated", kind.name())
             }
@@ -176,6 +179,7 @@ impl fmt::Display for Caveat {
             | Caveat::NetworkPolicy(what)
             | Caveat::Injection(_, what)
             | Caveat::Note(_, what)
+            | Caveat::Finding(_, what)
             | Caveat::Gap(_, what) => f.write_str(what),
             Caveat::ChangedFacts => {
                 f.write_str("the facts have changed since this flow, and the same call would now have another result")

@@ -1,7 +1,9 @@
 //! Applies a change to the facts, with its workloads as they will be after their rollouts.
 
 use super::{ChangeGap, GapScope, Manifests};
-use crate::derive::{DerivedPod, GatewayDeployment, Injector, MAX_STATEFUL_PODS, WorkloadManifest};
+use crate::derive::{
+    DerivedPod, GatewayDeployment, Injector, MAX_STATEFUL_PODS, WorkloadManifest, is_deployed_by_istiod,
+};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -10,7 +12,6 @@ use tracer_istio::impact::{ChangedFacts, InvalidChange, ObjectAction};
 use tracer_istio::mesh::facts::{
     Delta, Enrolment, Fact, Kind, Labels, ObjectKey, Pod, SidecarProxy, UnreadObject, Workload,
 };
-use tracer_istio::mesh::gateway::is_of_istio;
 use tracer_istio::mesh::index::{Index, PodIdentity};
 use tracer_istio::net::{Ktime, Name};
 
@@ -155,7 +156,7 @@ impl Manifests {
 
 /// Returns the names of the Deployments and Services that istiod creates for Gateways.
 fn find_deployed_gateways(index: &Index) -> BTreeSet<ObjectKey> {
-    let gateways = index.gateways().filter(|gateway| gateway.is_managed && is_of_istio(index, gateway));
+    let gateways = index.gateways().filter(|gateway| is_deployed_by_istiod(index, gateway));
     let names = gateways.flat_map(|gateway| gateway.services.iter().map(|name| (&gateway.key.namespace, name)));
     names.map(|(namespace, name)| ObjectKey { namespace: namespace.clone(), name: name.clone() }).collect()
 }
