@@ -9,7 +9,7 @@ use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
 use tracer_harness::processes::pause;
 use tracer_harness::shell;
@@ -58,6 +58,11 @@ impl<'w> TestCluster<'w> {
     /// Returns the folder of the nodes' whole tapes.
     pub fn tapes(&self) -> PathBuf {
         self.out.join("tapes")
+    }
+
+    /// Returns the folder with the configuration of a node.
+    pub fn node_folder(&self, node: &str) -> PathBuf {
+        self.kubeconfig.with_file_name(node)
     }
 
     pub fn kubectl(&self, namespace: &str) -> Command {
@@ -147,6 +152,17 @@ pub fn create_empty_folder(folder: &Path) -> Result<()> {
 
 pub fn wait_seconds(seconds: u32) {
     (0..2 * seconds).for_each(|_| pause());
+}
+
+/// Waits for at most a minute and a half.
+pub fn poll(what: &str, mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {
+    for _ in 0..180 {
+        if is_done()? {
+            return Ok(());
+        }
+        pause();
+    }
+    bail!("gave up waiting for {what}")
 }
 
 /// Runs `work` on each item, `lanes` items at a time. Returns the sum of the tallies, and all that `work` collected.

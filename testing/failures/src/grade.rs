@@ -54,7 +54,8 @@ fn check_truth(scenario: &Scenario, expected: &str, log: &ClientLog, answer: &Va
         let has_changed = !problem["changed_facts"].is_null();
         ensure!(!has_changed || scenario.changes_facts(), "{name}: the facts have not changed");
     }
-    let count = count_failed(problems);
+    // The flows of such a problem are not the client's failed requests.
+    let count = if scenario.succeeds { 0 } else { count_failed(problems) };
     ensure!(count <= log.failed, "{count} requests failed, but the client counted {}", log.failed);
     ensure!(answer["failed_requests"].as_u64() <= Some(log.failed), "failed_requests is {}", answer["failed_requests"]);
     let statuses = statuses_of(problems);
@@ -71,7 +72,7 @@ fn check_completeness(scenario: &Scenario, expected: &str, log: &ClientLog, prob
     ensure!(named.len() == 1, "{expected} is listed {} times", named.len());
     ensure!(is_hidden(problem) == scenario.hidden, "hidden_by_retries is {}", problem["hidden_by_retries"]);
     let count = count_failed(problems);
-    ensure!(count == log.failed, "{count} requests failed, but the client counted {}", log.failed);
+    ensure!(count == log.failed || scenario.succeeds, "{count} requests failed, but the client counted {}", log.failed);
     let statuses = statuses_of(problems);
     let is_readable = problem["gateway"]["unreadable"] != true && !scenario.uses_gateway_tls();
     ensure!(!is_readable || statuses == log.statuses, "the statuses are {statuses:?}, not {:?}", log.statuses);

@@ -1,6 +1,7 @@
 //! Provokes failed requests on a cluster with a real Istio, and checks what `mesh-tracer why` reports. `README.md`
 //! describes the scenarios. `cargo xtask cluster test-failures` starts the cluster, and then this program.
 
+mod node_agents;
 mod trial;
 
 use std::path::PathBuf;
@@ -26,6 +27,10 @@ struct Options {
     /// Use the running cluster of this kubeconfig, which must be the first flag [default: start a cluster]
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
+    /// Run the scenarios of testing/failures/ambient.yaml. A new cluster needs the program of ztunnel in
+    /// `MESH_TRACER_ZTUNNEL`
+    #[arg(long)]
+    ambient: bool,
     /// Put the client and the server on the same node
     #[arg(long)]
     same_node: bool,
@@ -57,7 +62,7 @@ fn main() -> ExitCode {
 }
 
 fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
-    let mut scenarios = scenario::read_scenarios(&options.scenarios)?;
+    let mut scenarios = scenario::read_scenarios(options.ambient, &options.scenarios)?;
     let kubeconfig = options.kubeconfig.as_ref().ok_or_else(|| anyhow!("no cluster; add --kubeconfig FILE"))?;
     let out = options.out.clone().unwrap_or(workspace.target_folder()?.join("failures"));
     let cluster = TestCluster::prepare(workspace, kubeconfig, &out, options.same_node)?;
@@ -71,14 +76,19 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
     if !options.keep_daemons {
         cluster.replace_daemons(has_tapes)?;
     }
-    let (mut tally, parts) = run_in_lanes(&scenarios, options.lanes, |scenario, tally, parts| {
+    let run_scenario = |scenario: &scenario::Scenario, tally: &mut Tally, parts: &mut Vec<_>| {
         tally.run_item(&scenario.name, || {
             let trial = Trial::new(&cluster, scenario, options.healthy)?;
             let (part, log) = trial.run()?;
             parts.push(part);
             grade::grade(scenario, &log, |subject| trial.ask_about(subject))
         });
-    });
+    };
+    let alone: Vec<_> = scenarios.extract_if(.., |scenario| scenario.alone).collect();
+    let (mut tally, mut parts) = run_in_lanes(&scenarios, options.lanes, run_scenario);
+    for scenario in &alone {
+        run_scenario(scenario, &mut tally, &mut parts);
+    }
     tally.run_item("the daemons kept running", || cluster.check_daemons().map(|()| String::new()));
     if has_tapes {
         tally.run_item("tapes", || {
@@ -87,7 +97,9 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
             tapes::cut_tapes(&cluster, &parts)?;
             if options.keep_tapes {
                 let placement = if cluster.client_node == cluster.server_node { "one-node" } else { "two-nodes" };
-                tapes::keep_tapes(&cluster, &parts, &format!("testing/data/failures/{placement}"), CLIENT_OUTPUT)?;
+                let mode = if options.ambient { "ambient-" } else { "" };
+                let folder = format!("testing/data/failures/{mode}{placement}");
+                tapes::keep_tapes(&cluster, &parts, &folder, CLIENT_OUTPUT)?;
             }
             Ok(String::new())
         });

@@ -1,4 +1,4 @@
-//! Reads `scenarios.yaml`, and turns a scenario into Kubernetes objects.
+//! Reads `scenarios.yaml` and `ambient.yaml`, and turns a scenario into Kubernetes objects.
 
 use std::fs;
 use std::path::PathBuf;
@@ -11,8 +11,17 @@ use tracer_harness::workspace::Workspace;
 /// One way in which requests fail. `README.md` describes the fields.
 #[derive(Deserialize, Default)]
 #[serde(default, deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a field of the file")]
 pub struct Scenario {
     pub name: String,
+    /// Whether the namespace begins with sidecars. The default depends on the file.
+    sidecars: Option<bool>,
+    /// Whether the scenario disturbs whole nodes, so that no other one may run beside it.
+    pub alone: bool,
+    /// Whether all requests of the client succeed, although `why` must name a problem.
+    pub succeeds: bool,
+    /// The subjects for which `why` must name the expected reason, if they are not the client.
+    named_for: Vec<String>,
     client: Map<String, Value>,
     server: Map<String, Value>,
     pub gateway: Option<GatewayCase>,
@@ -56,11 +65,15 @@ pub fn source_folder(workspace: &Workspace) -> PathBuf {
     workspace.root().join("testing/failures")
 }
 
-/// Returns the scenarios with these names, or all if there is no name.
-pub fn read_scenarios(names: &[String]) -> Result<Vec<Scenario>> {
-    let file = source_folder(&Workspace::current()).join("scenarios.yaml");
+/// Returns the scenarios of sidecars or of ambient mode with these names, or all if there is no name.
+pub fn read_scenarios(is_ambient: bool, names: &[String]) -> Result<Vec<Scenario>> {
+    let file = source_folder(&Workspace::current()).join(if is_ambient { "ambient.yaml" } else { "scenarios.yaml" });
     let text = fs::read_to_string(&file).with_context(|| format!("cannot read {}", file.display()))?;
-    let mut scenarios: Vec<Scenario> = serde_saphyr::from_str(&text).context("cannot parse scenarios.yaml")?;
+    let mut scenarios: Vec<Scenario> =
+        serde_saphyr::from_str(&text).with_context(|| format!("cannot parse {}", file.display()))?;
+    for scenario in &mut scenarios {
+        scenario.sidecars.get_or_insert(!is_ambient);
+    }
     let known: Vec<_> = scenarios.iter().map(|scenario| &*scenario.name).collect();
     if let Some(name) = names.iter().find(|name| !known.contains(&name.as_str())) {
         bail!("cannot find the scenario {name}; try one of {}", known.join(", "));
@@ -80,7 +93,8 @@ impl Scenario {
 
     /// Returns whether the steps change an object, or the readiness of a pod.
     pub fn changes_facts(&self) -> bool {
-        const CHANGES: [&str; 6] = ["kubectl", "paste-fix", "-server", "/unready", "/crash", "/grow"];
+        const CHANGES: [&str; 10] =
+            ["kubectl", "paste-fix", "-server", "/unready", "/crash", "/grow", "kill ", "remove ", "-cni", "migrate"];
         self.steps.iter().any(|step| CHANGES.iter().any(|change| step.contains(change)))
     }
 
@@ -90,7 +104,12 @@ impl Scenario {
 
     /// Returns the subjects for which `why` must show all that the client saw.
     pub fn witnesses(&self) -> Vec<&str> {
-        self.gateway.as_ref().map_or(vec!["client"], |gateway| gateway.named_for.iter().map(String::as_str).collect())
+        let named = self.gateway.as_ref().map_or(&self.named_for, |gateway| &gateway.named_for);
+        if named.is_empty() && self.gateway.is_none() {
+            vec!["client"]
+        } else {
+            named.iter().map(String::as_str).collect()
+        }
     }
 
     /// Returns the name of a subject for `why`. A subject without a dot is a workload in `namespace`.
@@ -108,6 +127,9 @@ impl Scenario {
     pub fn shared_objects(&self) -> Result<Value> {
         let mut list: Value = serde_saphyr::from_str(include_str!("../namespace.yaml"))?;
         let items = list["items"].as_array_mut().context("namespace.yaml has no items")?;
+        if self.sidecars == Some(false) {
+            items[0]["metadata"]["labels"] = json!({ "istio.io/dataplane-mode": "ambient" });
+        }
         for ScenarioObject { kind, name, spec } in &self.objects {
             const NETWORKING: &str = "networking.istio.io/v1";
             let (version, mut full_spec) = match kind.as_str() {
@@ -138,6 +160,9 @@ impl Scenario {
         pod["spec"]["containers"][0]["args"] = json!([command]);
         if side == "client" && self.gateway.is_some() {
             pod["metadata"]["labels"]["sidecar.istio.io/inject"] = json!("false");
+            if self.sidecars == Some(false) {
+                pod["metadata"]["labels"]["istio.io/dataplane-mode"] = json!("none");
+            }
         }
         for (key, value) in settings {
             match key.as_str() {
@@ -172,16 +197,20 @@ mod tests {
 
     #[test]
     fn every_scenario_has_objects_and_steps() {
-        for scenario in read_scenarios(&[]).unwrap() {
+        for scenario in [false, true].into_iter().flat_map(|is_ambient| read_scenarios(is_ambient, &[]).unwrap()) {
             scenario.shared_objects().unwrap();
             scenario.deployment("server", "node1").unwrap();
             assert!(!scenario.steps.is_empty(), "{}", scenario.name);
-            assert!(scenario.expect.is_none() || scenario.reproduced.is_some(), "{}", scenario.name);
+            assert!(
+                scenario.expect.is_none() || scenario.reproduced.is_some() || scenario.succeeds,
+                "{}",
+                scenario.name
+            );
         }
     }
 
     #[test]
     fn an_unknown_name_is_an_error() {
-        assert!(read_scenarios(&["nothing".to_owned()]).is_err());
+        assert!(read_scenarios(false, &["nothing".to_owned()]).is_err());
     }
 }

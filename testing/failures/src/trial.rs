@@ -10,12 +10,14 @@ use jiff::Timestamp;
 use regex::Regex;
 use serde_json::Value;
 use tracer_failure_tests::client_log::{CLIENT_OUTPUT, ClientLog};
-use tracer_failure_tests::cluster::{TestCluster, create_empty_folder, wait_seconds};
+use tracer_failure_tests::cluster::{TestCluster, create_empty_folder, poll, wait_seconds};
 use tracer_failure_tests::scenario::{GatewayCase, Scenario};
 use tracer_failure_tests::tapes::TapePart;
-use tracer_harness::processes::{ChildProcess, pause};
+use tracer_harness::processes::ChildProcess;
 use tracer_harness::shell;
 use tracer_system::clock;
+
+use crate::node_agents::{self, NodeAgents};
 
 /// The seconds between the last request and the question. The slowest verdict takes 12 s.
 const VERDICT_SECONDS: u32 = 13;
@@ -24,7 +26,7 @@ const PUSH_SECONDS: u32 = 5;
 /// The seconds between two rollouts of `keep-replacing-server`.
 const ROLLOUT_GAP_SECONDS: u32 = 20;
 
-/// One run of a scenario. Dropping it deletes the namespace.
+/// One run of a scenario. Dropping it deletes the namespace, and repairs the nodes.
 pub(crate) struct Trial<'a> {
     cluster: &'a TestCluster<'a>,
     scenario: &'a Scenario,
@@ -98,10 +100,13 @@ impl<'a> Trial<'a> {
     /// Runs the commands that `why` prints for the first problem of the subject.
     fn paste_fix(&self, subject: &str) -> Result<()> {
         wait_seconds(PUSH_SECONDS);
-        let answer = self.ask_about(subject)?;
-        let commands = answer["troubles"][0]["commands"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        self.paste(&self.ask_about(subject)?["troubles"][0]["commands"])
+    }
+
+    fn paste(&self, commands: &Value) -> Result<()> {
+        let commands = commands.as_array().into_iter().flatten().filter_map(Value::as_str);
         let script = commands.collect::<Vec<_>>().join("\n");
-        ensure!(!script.is_empty(), "`why` has no commands for {subject}");
+        ensure!(!script.is_empty(), "the answer has no commands");
         self.write("fix.sh", &script)?;
         shell::read_output(self.cluster.shell()?.args(["-e", "-c", &script]))?;
         wait_seconds(PUSH_SECONDS);
@@ -117,6 +122,76 @@ impl<'a> Trial<'a> {
         self.apply("gateway", &gateway.objects(node)?)?;
         self.wait_until_ready("gateway")?;
         self.start_writing("gateway.log", &["logs", "deployment/gateway", "--follow"])
+    }
+
+    fn agents_of(&self, side: &str) -> NodeAgents<'a> {
+        let node = if side == "client" { &self.cluster.client_node } else { &self.cluster.server_node };
+        NodeAgents { cluster: self.cluster, node }
+    }
+
+    /// Gives the server's Service a waypoint on the node of `side`. With `nowhere`, its pod finds no node.
+    fn start_waypoint(&self, side: &str) -> Result<()> {
+        let node = if side == "nowhere" { side } else { self.agents_of(side).node };
+        self.apply("waypoint", &serde_saphyr::from_str(&include_str!("../waypoint.yaml").replace("@NODE@", node))?)?;
+        if side != "nowhere" {
+            let programmed = "--for=condition=Programmed";
+            self.kubectl(&["wait", programmed, "gateways.gateway.networking.k8s.io/waypoint", "--timeout=240s"])?;
+        }
+        self.kubectl(&["label", "service", "server", "istio.io/use-waypoint=waypoint"])?;
+        wait_seconds(PUSH_SECONDS);
+        Ok(())
+    }
+
+    fn restart_without_cni(&self, side: &str) -> Result<()> {
+        let read = |field: &str| {
+            self.kubectl(&[
+                "get",
+                "pods",
+                &format!("--selector=app={side}"),
+                &format!("--output=jsonpath={{.items[0].{field}}}"),
+            ])
+        };
+        let address = read("status.podIP")?;
+        self.agents_of(side).restart_without_cni(&read("metadata.uid")?)?;
+        poll("the pod's new network", || {
+            Ok(read("status.podIP")? != address && read("status.containerStatuses[*].ready")? == "true true")
+        })?;
+        wait_seconds(PUSH_SECONDS);
+        Ok(())
+    }
+
+    /// Moves the namespace to ambient mode, if `impact` judges that as `way` says. With `by-commands`, the commands that
+    /// it prints make the move.
+    fn migrate(&self, way: &str) -> Result<()> {
+        wait_seconds(PUSH_SECONDS);
+        let ask = |format: &str| {
+            let mut impact = self.cluster.mesh_tracer();
+            impact.args(["impact", "--all-nodes", "--ambient", &self.namespace, "--output", format]);
+            // The lab's EnvoyFilters stand in for parts of Istio's own Envoy.
+            let output = impact.arg("--allow-gaps=extension").output()?;
+            self.write(&format!("impact.{format}"), &String::from_utf8_lossy(&output.stdout))?;
+            anyhow::Ok(output)
+        };
+        let (status, answer) = (ask("text")?.status, serde_json::from_slice::<Value>(&ask("json")?.stdout)?);
+        let is_right = if way == "safe" { status.success() } else { answer["effects"]["breaks"].as_u64() > Some(0) };
+        ensure!(is_right, "`impact` ended with {status}: {}", answer["summary"]);
+        if way == "by-commands" {
+            self.paste(&answer["migration"]["commands"])?;
+        } else {
+            self.kubectl(&[
+                "label",
+                "namespace",
+                &self.namespace,
+                "istio-injection-",
+                "istio.io/dataplane-mode=ambient",
+            ])?;
+            self.kubectl(&["rollout", "restart", "deployment"])?;
+        }
+        poll("the end of the sidecars", || {
+            Ok(self.kubectl(&["get", "pods", "--selector=security.istio.io/tlsMode", "--output=name"])?.is_empty())
+        })?;
+        wait_seconds(PUSH_SECONDS);
+        Ok(())
     }
 
     fn fill_in(&self, text: &str) -> String {
@@ -153,6 +228,12 @@ impl<'a> Trial<'a> {
                 self.write(CLIENT_OUTPUT, &log).map(|()| log.contains(" failed="))
             })?,
             ["paste-fix", subject] => self.paste_fix(subject)?,
+            ["waypoint", side] => self.start_waypoint(side)?,
+            ["kill", agent, side] => self.agents_of(side).kill(agent)?,
+            ["remove", agent, side] => self.agents_of(side).remove(agent)?,
+            ["roll-out", agent] => node_agents::roll_out(self.cluster, agent)?,
+            ["restart-without-cni", side] => self.restart_without_cni(side)?,
+            ["migrate", way] => self.migrate(way)?,
             ["kubectl", ref args @ ..] => drop(self.kubectl(args)?),
             ["sleep", seconds] => wait_seconds(seconds.parse()?),
             _ => bail!("README.md has no such step"),
@@ -163,7 +244,7 @@ impl<'a> Trial<'a> {
     fn check_reproduced(&self) -> Result<ClientLog> {
         let output = self.read(CLIENT_OUTPUT);
         let log @ ClientLog { failed, .. } = ClientLog::parse(&output)?;
-        if self.scenario.reproduced.is_none() || self.scenario.hidden {
+        if self.scenario.reproduced.is_none() || self.scenario.hidden || self.scenario.succeeds {
             ensure!(failed == 0, "not reproduced: {failed} requests failed, but all must succeed");
         } else {
             ensure!(failed > 0, "not reproduced: no request failed");
@@ -241,6 +322,11 @@ impl Drop for Trial<'_> {
         if let Err(error) = self.kubectl(&["delete", "namespace", &self.namespace, "--wait=false"]) {
             eprintln!("warning: the namespace {} remains: {error:#}", self.namespace);
         }
+        for side in ["client", "server"].into_iter().filter(|_| self.scenario.alone) {
+            if let Err(error) = self.agents_of(side).restore() {
+                eprintln!("warning: the node of the {side} stays broken: {error:#}");
+            }
+        }
     }
 }
 
@@ -249,14 +335,4 @@ fn wait_for_client(client: &mut ChildProcess) -> Result<()> {
     let status = client.child.wait().context("cannot read the exit status of a client")?;
     ensure!(status.success(), "a client ended with {status}; see {CLIENT_OUTPUT}");
     Ok(())
-}
-
-fn poll(what: &str, mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {
-    for _ in 0..60 {
-        if is_done()? {
-            return Ok(());
-        }
-        pause();
-    }
-    bail!("gave up waiting for {what}")
 }
