@@ -32,6 +32,8 @@ pub(crate) enum BenchTask {
     Grpc(BenchFlags),
     /// Measure what an ingress gateway with 5,000 requests a second costs the daemon
     Gateway(BenchFlags),
+    /// Measure what a connection through a real ztunnel costs the daemons, beside one through sidecars
+    Ambient(BenchFlags),
     /// Measure what 10,000 NetworkPolicies cost the daemon and `explain`, beside a released version
     NetworkPolicy(BenchFlags),
 }
@@ -58,6 +60,7 @@ pub(crate) fn start_benchmark(workspace: &Workspace, task: &BenchTask) -> Result
         BenchTask::Failures(flags) => ("failures", flags, &[Part::MeshPrograms]),
         BenchTask::Grpc(flags) => ("grpc", flags, &Part::DEMO),
         BenchTask::Gateway(flags) => ("gateway", flags, &[Part::MeshPrograms]),
+        BenchTask::Ambient(flags) => ("ambient", flags, &[Part::Nginx, Part::Musl]),
         BenchTask::NetworkPolicy(flags) => {
             ("network-policy", flags, &[Part::MeshPrograms, Part::KubernetesApi, Part::IstioCrds])
         }

@@ -31,12 +31,17 @@ impl Drop for ProgramStatistics {
 /// Returns the nanoseconds for which a process's `cgroup_skb` programs have run. These eBPF programs run on packets.
 pub(crate) fn read_packet_time(pid: u32) -> Result<u64> {
     const CGROUP_SKB: u64 = 8;
+    read_program_time(pid, |program_type| program_type == CGROUP_SKB)
+}
+
+/// Returns the nanoseconds for which a process's eBPF programs of the chosen types have run.
+pub(crate) fn read_program_time(pid: u32, is_chosen: fn(u64) -> bool) -> Result<u64> {
     // A program can have several descriptors.
     let mut times = BTreeMap::new();
     for file in fs::read_dir(format!("/proc/{pid}/fdinfo")).context("the tracer has ended")?.flatten() {
         let Ok(info) = fs::read_to_string(file.path()) else { continue };
         let number = |key: &str| info.lines().find_map(|line| line.strip_prefix(key)?.trim().parse::<u64>().ok());
-        if number("prog_type:") == Some(CGROUP_SKB) {
+        if number("prog_type:").is_some_and(is_chosen) {
             times.insert(number("prog_id:"), number("run_time_ns:").unwrap_or_default());
         }
     }

@@ -4,6 +4,7 @@
 //! For comparison, some benchmarks repeat the same work without mesh-tracer or with another tracer. The speed of a
 //! machine changes over time. To keep a comparison fair, runs with and without mesh-tracer alternate.
 
+mod ambient;
 mod build_time;
 mod cluster;
 mod cpu_time;
@@ -82,6 +83,8 @@ enum Benchmark {
     Grpc(failures::FailureBenchArgs),
     /// Measure what an ingress gateway with 5,000 requests a second costs the daemon
     Gateway(gateway::GatewayBenchArgs),
+    /// Measure what a connection through a real ztunnel costs the daemons, beside one through sidecars
+    Ambient(ambient::AmbientBenchArgs),
     /// Measure the daemon and `explain` with 10,000 NetworkPolicies, beside a released version
     NetworkPolicy(engine::network_policy::PolicyBenchArgs),
 }
@@ -110,6 +113,7 @@ fn main() -> ExitCode {
         Benchmark::Failures(args) => failures::run_failure_bench(&workspace, &args),
         Benchmark::Grpc(args) => grpc::run_grpc_bench(&workspace, &args),
         Benchmark::Gateway(args) => gateway::run_gateway_bench(&workspace, &args),
+        Benchmark::Ambient(args) => ambient::run_ambient_bench(&workspace, &args),
         Benchmark::NetworkPolicy(args) => engine::network_policy::run_policy_bench(&workspace, &args),
         Benchmark::Fleet { json } => fleet::run_fleet_bench(&workspace, json.as_deref()),
         Benchmark::Kernel { connections, figures: FigureArgs { pairs, json } } => {

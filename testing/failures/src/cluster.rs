@@ -47,7 +47,9 @@ impl<'w> TestCluster<'w> {
         let last = nodes.split_whitespace().next_back().context("the cluster has no node")?;
         let first = nodes.split_whitespace().next().filter(|_| !same_node).unwrap_or(last);
         (cluster.client_node, cluster.server_node) = (first.to_owned(), last.to_owned());
-        cluster.copy_program()?;
+        create_empty_folder(&cluster.programs())?;
+        create_empty_folder(&cluster.tapes())?;
+        cluster.copy_program(&workspace.target_folder()?.join("debug").join(TRACER))?;
         Ok(cluster)
     }
 
@@ -77,10 +79,8 @@ impl<'w> TestCluster<'w> {
         command
     }
 
-    fn copy_program(&self) -> Result<()> {
-        create_empty_folder(&self.programs())?;
-        create_empty_folder(&self.tapes())?;
-        let built = self.workspace.target_folder()?.join("debug").join(TRACER);
+    /// Chooses the build of mesh-tracer for `replace_daemons`.
+    pub fn copy_program(&self, built: &Path) -> Result<()> {
         shell::run(Command::new("strip").arg("-o").arg(self.programs().join(TRACER)).arg(built))
     }
 

@@ -4,5 +4,7 @@
 pub mod client_log;
 pub mod cluster;
 pub mod grade;
+mod node_agents;
 pub mod scenario;
 pub mod tapes;
+pub mod trial;

@@ -1,22 +1,18 @@
 //! Provokes failed requests on a cluster with a real Istio, and checks what `mesh-tracer why` reports. `README.md`
 //! describes the scenarios. `cargo xtask cluster test-failures` starts the cluster, and then this program.
 
-mod node_agents;
-mod trial;
-
 use std::path::PathBuf;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
 use anyhow::{Result, anyhow};
 use clap::Parser;
 use tracer_failure_tests::client_log::CLIENT_OUTPUT;
 use tracer_failure_tests::cluster::{self, TestCluster, run_in_lanes};
+use tracer_failure_tests::trial::{Trial, copy_programs};
 use tracer_failure_tests::{grade, scenario, tapes};
 use tracer_harness::shell;
 use tracer_harness::tally::Tally;
 use tracer_harness::workspace::Workspace;
-
-use crate::trial::Trial;
 
 /// Provoke failed requests, and check what `why` reports
 #[derive(Parser)]
@@ -106,26 +102,4 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
     }
     println!("logs and answers are in {}", cluster.out.display());
     Ok(tally)
-}
-
-/// Puts the programs of the scenarios' pods into the output folder.
-fn copy_programs(cluster: &TestCluster<'_>) -> Result<()> {
-    let (programs, sources) = (cluster.programs(), scenario::source_folder(cluster.workspace));
-    let mut go = Command::new("go");
-    go.current_dir(sources.join("app")).env("GOWORK", "off").env("CGO_ENABLED", "0");
-    shell::run(go.args(["build", "-trimpath", "-buildvcs=false", "-o"]).arg(programs.join("app")))?;
-    let compile = |name: &str| {
-        let mut compiler = Command::new("cc");
-        compiler.args(["-static", "-o"]).arg(programs.join(name)).arg(sources.join("lookup.c"));
-        compiler
-    };
-    // The linker warns that getaddrinfo may load modules. Those for files and DNS are built in since glibc 2.34.
-    shell::read_output(&mut compile("lookup-glibc"))?;
-    let musl = cluster.workspace.tools().join("musl");
-    let parts = ["crt1.o", "crti.o", "libc.a", "crtn.o"].map(|file| musl.join("lib").join(file));
-    shell::run(compile("lookup-musl").args(["-nostdinc", "-nostdlib", "-I"]).arg(musl.join("include")).args(parts))?;
-    let nginx = [cluster.workspace.tools().join("nginx"), sources.join("nginx.conf")];
-    shell::run(Command::new("cp").arg("-r").args(nginx).arg(&programs))?;
-    // The applications do not run as root.
-    shell::run(Command::new("chmod").args(["-R", "a+rX"]).arg(&programs))
 }

@@ -3,9 +3,9 @@
 use std::fs;
 use std::process::Command;
 
+use crate::cluster::{TestCluster, poll};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
-use tracer_failure_tests::cluster::{TestCluster, poll};
 use tracer_harness::shell;
 
 /// Each agent with its DaemonSet and the label of its pods.

@@ -83,6 +83,11 @@ pub fn read_scenarios(is_ambient: bool, names: &[String]) -> Result<Vec<Scenario
 }
 
 impl Scenario {
+    /// Returns a client and a server without steps.
+    pub fn idle(name: &str, has_sidecars: bool) -> Self {
+        Self { name: name.to_owned(), sidecars: Some(has_sidecars), ..Self::default() }
+    }
+
     pub fn has_memory_limit(&self) -> bool {
         self.server.contains_key("resources")
     }

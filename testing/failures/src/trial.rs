@@ -5,14 +5,14 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use crate::client_log::{CLIENT_OUTPUT, ClientLog};
+use crate::cluster::{TestCluster, create_empty_folder, poll, wait_seconds};
+use crate::scenario::{self, GatewayCase, Scenario};
+use crate::tapes::TapePart;
 use anyhow::{Context, Result, bail, ensure};
 use jiff::Timestamp;
 use regex::Regex;
 use serde_json::Value;
-use tracer_failure_tests::client_log::{CLIENT_OUTPUT, ClientLog};
-use tracer_failure_tests::cluster::{TestCluster, create_empty_folder, poll, wait_seconds};
-use tracer_failure_tests::scenario::{GatewayCase, Scenario};
-use tracer_failure_tests::tapes::TapePart;
 use tracer_harness::processes::ChildProcess;
 use tracer_harness::shell;
 use tracer_system::clock;
@@ -27,7 +27,7 @@ const PUSH_SECONDS: u32 = 5;
 const ROLLOUT_GAP_SECONDS: u32 = 20;
 
 /// One run of a scenario. Dropping it deletes the namespace, and repairs the nodes.
-pub(crate) struct Trial<'a> {
+pub struct Trial<'a> {
     cluster: &'a TestCluster<'a>,
     scenario: &'a Scenario,
     namespace: String,
@@ -39,7 +39,7 @@ pub(crate) struct Trial<'a> {
 }
 
 impl<'a> Trial<'a> {
-    pub(crate) fn new(cluster: &'a TestCluster<'a>, scenario: &'a Scenario, healthy_seconds: u32) -> Result<Self> {
+    pub fn new(cluster: &'a TestCluster<'a>, scenario: &'a Scenario, healthy_seconds: u32) -> Result<Self> {
         let folder = cluster.out.join(&scenario.name);
         create_empty_folder(&folder)?;
         let namespace = format!("{}{}", scenario.name, cluster.suffix);
@@ -48,22 +48,9 @@ impl<'a> Trial<'a> {
 
     /// Starts the pods and follows the steps. Fails if the scenario's failure did not happen. Returns the scenario's part
     /// of the tapes, and what the clients saw.
-    pub(crate) fn run(&self) -> Result<(TapePart, ClientLog)> {
+    pub fn run(&self) -> Result<(TapePart, ClientLog)> {
         let start = clock::ktime().0;
-        self.apply("objects", &self.scenario.shared_objects()?)?;
-        let mut logs = Vec::new();
-        // The server starts first, so that the first configuration of the client's sidecar has its endpoint.
-        for (side, node) in [("server", &self.cluster.server_node), ("client", &self.cluster.client_node)] {
-            self.apply(side, &self.scenario.deployment(side, node)?)?;
-            self.wait_until_ready(side)?;
-            let follow = ["logs", &format!("deployment/{side}"), "--follow", "--all-containers"];
-            logs.push(self.start_writing(&format!("{side}.log"), &follow)?);
-            // The client gets the address of the gateway's Service when it starts.
-            if let Some(gateway) = self.scenario.gateway.as_ref().filter(|_| side == "server") {
-                logs.push(self.start_gateway(gateway)?);
-            }
-        }
-        wait_seconds(2);
+        let _logs = self.start_pods()?;
         let mut clients = Vec::new();
         for step in &self.scenario.steps {
             let step = self.fill_in(&step.replace("@HEALTHY@", &format!("{}s", self.healthy_seconds)));
@@ -81,8 +68,33 @@ impl<'a> Trial<'a> {
         ))
     }
 
+    /// Creates the objects and the pods. Returns the processes that follow their logs.
+    pub fn start_pods(&self) -> Result<Vec<ChildProcess>> {
+        self.apply("objects", &self.scenario.shared_objects()?)?;
+        let mut logs = Vec::new();
+        // The server starts first, so that the first configuration of the client's sidecar has its endpoint.
+        for (side, node) in [("server", &self.cluster.server_node), ("client", &self.cluster.client_node)] {
+            self.apply(side, &self.scenario.deployment(side, node)?)?;
+            self.wait_until_ready(side)?;
+            let follow = ["logs", &format!("deployment/{side}"), "--follow", "--all-containers"];
+            logs.push(self.start_writing(&format!("{side}.log"), &follow)?);
+            // The client gets the address of the gateway's Service when it starts.
+            if let Some(gateway) = self.scenario.gateway.as_ref().filter(|_| side == "server") {
+                logs.push(self.start_gateway(gateway)?);
+            }
+        }
+        wait_seconds(2);
+        Ok(logs)
+    }
+
+    /// Runs the client with these arguments. Fails if one of its requests has ever failed.
+    pub fn run_healthy_client(&self, args: &[&str]) -> Result<()> {
+        wait_for_client(&mut self.start_client(args)?)?;
+        self.check_reproduced().map(drop)
+    }
+
     /// Returns the answer of `why`, and saves it.
-    pub(crate) fn ask_about(&self, subject: &str) -> Result<Value> {
+    pub fn ask_about(&self, subject: &str) -> Result<Value> {
         let name = self.fill_in(subject);
         let full_name = self.scenario.full_name(subject, &self.namespace);
         let why = |format: &str| {
@@ -335,4 +347,26 @@ fn wait_for_client(client: &mut ChildProcess) -> Result<()> {
     let status = client.child.wait().context("cannot read the exit status of a client")?;
     ensure!(status.success(), "a client ended with {status}; see {CLIENT_OUTPUT}");
     Ok(())
+}
+
+/// Puts the programs of the scenarios' pods into the output folder.
+pub fn copy_programs(cluster: &TestCluster<'_>) -> Result<()> {
+    let (programs, sources) = (cluster.programs(), scenario::source_folder(cluster.workspace));
+    let mut go = Command::new("go");
+    go.current_dir(sources.join("app")).env("GOWORK", "off").env("CGO_ENABLED", "0");
+    shell::run(go.args(["build", "-trimpath", "-buildvcs=false", "-o"]).arg(programs.join("app")))?;
+    let compile = |name: &str| {
+        let mut compiler = Command::new("cc");
+        compiler.args(["-static", "-o"]).arg(programs.join(name)).arg(sources.join("lookup.c"));
+        compiler
+    };
+    // The linker warns that getaddrinfo may load modules. Those for files and DNS are built in since glibc 2.34.
+    shell::read_output(&mut compile("lookup-glibc"))?;
+    let musl = cluster.workspace.tools().join("musl");
+    let parts = ["crt1.o", "crti.o", "libc.a", "crtn.o"].map(|file| musl.join("lib").join(file));
+    shell::run(compile("lookup-musl").args(["-nostdinc", "-nostdlib", "-I"]).arg(musl.join("include")).args(parts))?;
+    let nginx = [cluster.workspace.tools().join("nginx"), sources.join("nginx.conf")];
+    shell::run(Command::new("cp").arg("-r").args(nginx).arg(&programs))?;
+    // The applications do not run as root.
+    shell::run(Command::new("chmod").args(["-R", "a+rX"]).arg(&programs))
 }

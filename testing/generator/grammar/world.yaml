@@ -70,6 +70,9 @@ world:
     metadata: $metadata
     type: kubernetes.io/tls
     stringData: {tls.crt: "@certificate@", ca.crt: "@certificate@", tls.key: "@key@"}
+- $deployed-gateway
+
+deployed-gateway:
 # istiod deploys the pod of the Gateway `public` with this patch.
 - apiVersion: v1
   kind: ConfigMap

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::grammar::{Expansion, Grammar, flatten, read_yaml};
+use crate::grammar::{Expansion, Grammar, MISTAKES, flatten, read_yaml};
 
 pub const GATEWAY_API: &str = "gateway.networking.k8s.io/";
 const MISTAKE_PERCENT: usize = 50;
@@ -72,8 +72,10 @@ pub struct Generator {
 }
 
 impl Generator {
-    pub fn read(folder: &Path) -> Result<Self> {
-        Ok(Self { grammar: Grammar::read(folder)?, mistakes: read_yaml(&folder.join("mistakes.yaml"))? })
+    /// Reads the folder `grammar`, and for ambient mode also its folder `ambient`.
+    pub fn read(folder: &Path, is_ambient: bool) -> Result<Self> {
+        let own = if is_ambient { folder.join("ambient") } else { folder.to_owned() };
+        Ok(Self { grammar: Grammar::read(&[folder, &own])?, mistakes: read_yaml(&own.join(MISTAKES))? })
     }
 
     pub fn write_case(&self, seed: u64) -> Result<Case> {
@@ -187,20 +189,20 @@ pub(crate) fn replace_value(root: &mut Value, pointer: &str, new: Value) {
 mod tests {
     use super::*;
 
-    fn read_generator() -> Generator {
-        Generator::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("grammar")).unwrap()
+    fn read_generator(is_ambient: bool) -> Generator {
+        Generator::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("grammar"), is_ambient).unwrap()
     }
 
     #[test]
     fn a_seed_decides_its_case() {
-        let [one, again, other] = [7, 7, 8].map(|seed| read_generator().write_case(seed).unwrap());
+        let [one, again, other] = [7, 7, 8].map(|seed| read_generator(false).write_case(seed).unwrap());
         assert_eq!(one, again);
         assert_ne!(one.objects, other.objects);
     }
 
     #[test]
     fn about_half_of_the_cases_have_a_mistake() {
-        let generator = read_generator();
+        let generator = read_generator(false);
         let cases: Vec<_> = (0..200).map(|seed| generator.write_case(seed).unwrap()).collect();
         assert!(cases.iter().all(|case| !case.calls.is_empty()));
         let mistakes = cases.iter().filter(|case| case.origin.mistake.is_some()).count();
@@ -209,11 +211,12 @@ mod tests {
 
     #[test]
     fn every_mistake_fits_some_case() {
-        let mut generator = read_generator();
-        for mistake in std::mem::take(&mut generator.mistakes) {
-            let name = mistake.name.clone();
-            generator.mistakes = vec![mistake];
-            assert!((0..1000).any(|seed| generator.write_case(seed).unwrap().origin.mistake.is_some()), "{name}");
+        for mut generator in [false, true].map(read_generator) {
+            for mistake in std::mem::take(&mut generator.mistakes) {
+                let name = mistake.name.clone();
+                generator.mistakes = vec![mistake];
+                assert!((0..1000).any(|seed| generator.write_case(seed).unwrap().origin.mistake.is_some()), "{name}");
+            }
         }
     }
 }

@@ -10,20 +10,28 @@ use serde_json::{Map, Value};
 
 use crate::random::Random;
 
-const RULE_FILES: [&str; 5] = ["world.yaml", "cases.yaml", "istio.yaml", "gateway-api.yaml", "egress.yaml"];
+pub(crate) const MISTAKES: &str = "mistakes.yaml";
 
 /// The templates of all rules, by their names.
 pub struct Grammar(BTreeMap<String, Value>);
 
 impl Grammar {
-    pub fn read(folder: &Path) -> Result<Self> {
-        let mut rules = BTreeMap::new();
-        for file in RULE_FILES {
-            for (name, template) in read_yaml::<BTreeMap<String, Value>>(&folder.join(file))? {
-                ensure!(rules.insert(name.clone(), template).is_none(), "{file} defines the rule {name} again");
+    /// Reads the rules of these folders. A rule of a later folder replaces that of an earlier one.
+    pub fn read(folders: &[&Path]) -> Result<Self> {
+        let mut all = BTreeMap::new();
+        for folder in folders {
+            let mut rules = BTreeMap::new();
+            for entry in fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))? {
+                let file = entry?.path();
+                if file.is_file() && !file.ends_with(MISTAKES) {
+                    for (name, template) in read_yaml::<BTreeMap<String, Value>>(&file)? {
+                        ensure!(rules.insert(name.clone(), template).is_none(), "the rule {name} is defined twice");
+                    }
+                }
             }
+            all.append(&mut rules);
         }
-        Ok(Self(rules))
+        Ok(Self(all))
     }
 
     pub fn start(&self, seed: u64) -> Expansion<'_> {
@@ -181,7 +189,7 @@ fn to_text(value: &Value) -> String {
 }
 
 /// Replaces each list by its items, and drops each null.
-pub(crate) fn flatten(values: impl IntoIterator<Item = Value>) -> Vec<Value> {
+pub fn flatten(values: impl IntoIterator<Item = Value>) -> Vec<Value> {
     let items = |value| match value {
         Value::Array(items) => items,
         Value::Null => Vec::new(),

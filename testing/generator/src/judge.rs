@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use crate::case::{Call, items, text};
-use crate::truth::ProxyRole::{DestinationProxy, Gateway, SourceProxy};
-use crate::truth::{LogLine, ProxyRole, Truth};
+use crate::truth::ProxyRole::{DestinationProxy, Gateway, SourceProxy, Waypoint};
+use crate::truth::{LogLine, ProxyRole, Truth, ZTUNNEL_DENIAL, ZTUNNEL_NO_ENDPOINT};
 
 /// How an answer compares with the truth.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,16 +22,18 @@ const NO_UPSTREAM: &str = "no-healthy-upstream";
 
 /// The signs in an access log that a proxy ended a call, and the reasons that describe each. A sign is a response flag,
 /// a cluster, or the start of the details. The first row that fits decides.
-const ENDINGS: [(&[ProxyRole], &str, &[&str]); 14] = [
-    (&[Gateway, DestinationProxy], "rbac_access_denied", &["authorization-denied"]),
+const ENDINGS: [(&[ProxyRole], &str, &[&str]); 16] = [
+    (&[DestinationProxy], ZTUNNEL_DENIAL, &["ambient-policy-denied"]),
+    (&[SourceProxy], ZTUNNEL_NO_ENDPOINT, &[NO_UPSTREAM]),
+    (&[Gateway, Waypoint, DestinationProxy], "rbac_access_denied", &["authorization-denied"]),
     (&[Gateway], "filter_chain_not_found", &[HANDSHAKE, WRONG_PROTOCOL]),
     (&[DestinationProxy], "filter_chain_not_found", &["plaintext-to-strict", "tls-without-mesh-certificate"]),
     (&[Gateway], "route_not_found", &["gateway-unknown-host", "no-route"]),
-    (&[SourceProxy], "route_not_found", &["no-route"]),
+    (&[SourceProxy, Waypoint], "route_not_found", &["no-route"]),
     (&[SourceProxy], "BlackHoleCluster", &["blackhole"]),
-    (&[SourceProxy, Gateway], "NC", &[NO_UPSTREAM]),
-    (&[SourceProxy, Gateway], "UH", &[NO_UPSTREAM]),
-    (&[SourceProxy, Gateway], "direct_response", &["answered-by-route"]),
+    (&[SourceProxy, Gateway, Waypoint], "NC", &[NO_UPSTREAM]),
+    (&[SourceProxy, Gateway, Waypoint], "UH", &[NO_UPSTREAM]),
+    (&[SourceProxy, Gateway, Waypoint], "direct_response", &["answered-by-route"]),
     (&[SourceProxy, Gateway], "FI", &["answered-by-route"]),
     (&[Gateway], "DPE", &[WRONG_PROTOCOL]),
     (&[DestinationProxy], "DPE", &["tls-to-http-port", "not-http-on-http-port", "mtls-not-terminated"]),
@@ -54,7 +56,9 @@ pub fn find_ending<'t>(call: &Call, truth: &'t Truth) -> Option<Ending<'t>> {
         // The lab's application answers every protocol, but a real gRPC server needs HTTP/2.
         return if call.send == "grpc" && signature.contains("HTTP/1") { unlogged(&["grpc-over-http1"]) } else { None };
     }
-    for line in truth.log.iter().rev() {
+    // For TCP, a waypoint connects before it checks its policies, so the destination may deny a call that has ended.
+    let denied = truth.log.iter().position(|line| line.role == Waypoint && line.is_denial());
+    for line in truth.log[..denied.map_or(truth.log.len(), |at| at + 1)].iter().rev() {
         let has_sign = |sign| {
             line.has_flag(sign)
                 || [&line.details, &line.cluster].into_iter().flatten().any(|text| text.starts_with(sign))
@@ -103,8 +107,13 @@ pub fn grade_answer(call: &Call, truth: &Truth, answer: &Value) -> Grade {
     }
     let candidates = items(&answer["candidates"]);
     let outcomes = if candidates.is_empty() { std::slice::from_ref(answer) } else { candidates };
-    let differences: Result<Vec<_>, ()> =
-        outcomes.iter().map(|outcome| compare_outcome(call, truth, outcome).err().ok_or(())).collect();
+    let compare = |outcome: &Value| {
+        let mut steps = items(&answer["steps"]).iter().chain(items(&outcome["steps"]));
+        let has_waypoint = steps.any(|step| step["at"] == "waypoint");
+        require(has_waypoint == truth.has_waypoint(), || format!("passes a waypoint: {has_waypoint}"))?;
+        compare_outcome(call, truth, outcome)
+    };
+    let differences: Result<Vec<_>, ()> = outcomes.iter().map(|outcome| compare(outcome).err().ok_or(())).collect();
     let mut codes: Vec<_> = items(&answer["gaps"]).iter().map(|gap| text(&gap["code"])).collect();
     codes.dedup();
     match (differences, codes.join(", ")) {
@@ -186,7 +195,11 @@ fn compare_gateways(truth: &Truth, passages: &[Value]) -> Result<(), String> {
         let hop = &passage.ok_or_else(|| format!("does not pass {}:{}", line.pod, line.port))?["hop"];
         let addresses: Vec<_> = items(&hop["to"]).iter().map(|to| text(&to["address"])).collect();
         // For TCP, Envoy connects to the backend before it has the first byte, and so before a policy can deny.
-        let is_denied = line.details.as_ref().is_some_and(|details| details.starts_with("rbac_access_denied"));
+        let is_denied = line.is_denial();
+        // The gateway knows only the waypoint, and the answer names the pods behind it.
+        if truth.has_waypoint() {
+            continue;
+        }
         if let Some(upstream) = line.upstream.as_deref().filter(|_| !is_denied) {
             require(hop["cluster"].as_str() == line.cluster.as_deref(), || {
                 format!("chooses the cluster {}", hop["cluster"])

@@ -4,12 +4,16 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) const ZTUNNEL_DENIAL: &str = "connection closed due to policy rejection";
+pub(crate) const ZTUNNEL_NO_ENDPOINT: &str = "no healthy upstream";
+
 /// The place of a proxy on the way of a call.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ProxyRole {
     SourceProxy,
     Gateway,
+    Waypoint,
     DestinationProxy,
 }
 
@@ -50,14 +54,35 @@ impl LogLine {
         let line = Self {
             role,
             pod: pod.to_owned(),
-            port: local.rsplit_once(':')?.1.parse().ok()?,
+            port: if local.starts_with("envoy:") { 0 } else { local.rsplit_once(':')?.1.parse().ok()? },
             status: status.parse().ok()?,
             flags: present(flags),
             details: present(details).or(present(termination)),
             cluster: present(cluster),
-            upstream: present(upstream),
+            upstream: present(upstream.trim_start_matches("envoy://connect_originate/")),
         };
         Some((time.to_owned(), line))
+    }
+
+    /// Parses a line in which ztunnel denies a connection, or finds no endpoint for it.
+    pub fn parse_ztunnel(line: &str, pod: &str) -> Option<Self> {
+        let error = line.split_once(" error=\"")?.1.split('"').next()?;
+        let role = match () {
+            () if error.starts_with(ZTUNNEL_DENIAL) => ProxyRole::DestinationProxy,
+            () if error.starts_with(ZTUNNEL_NO_ENDPOINT) => ProxyRole::SourceProxy,
+            () => return None,
+        };
+        let (pod, details) = (pod.to_owned(), Some(error.to_owned()));
+        Some(Self { role, pod, port: 0, status: 0, flags: None, details, cluster: None, upstream: None })
+    }
+
+    /// Returns whether the line is about an HBONE tunnel that failed. Envoy logs the call inside it too.
+    pub fn is_of_tunnel(&self) -> bool {
+        matches!(self.cluster.as_deref(), Some("connect_originate" | "main_internal"))
+    }
+
+    pub fn is_denial(&self) -> bool {
+        self.details.as_ref().is_some_and(|details| details.starts_with("rbac_access_denied"))
     }
 
     pub fn has_flag(&self, flag: &str) -> bool {
@@ -89,6 +114,10 @@ impl Truth {
     /// Returns the pod whose application answered.
     pub fn backend(&self) -> Option<&str> {
         self.signature.as_ref()?.split(' ').next()
+    }
+
+    pub fn has_waypoint(&self) -> bool {
+        self.log.iter().any(|line| line.role == ProxyRole::Waypoint)
     }
 
     pub fn gateway_lines(&self) -> impl Iterator<Item = &LogLine> {

@@ -7,9 +7,13 @@ use tracer_generator::explain::{Explainer, Score};
 use tracer_generator::judge::Grade;
 use tracer_generator::recording::{RecordedCase, Recording};
 
+/// A recording, and the families of its cases.
+const GATEWAYS: (&str, &[&str]) = ("cases.json.gz", &["egress", "gateway-api", "istio-ingress", "sidecars"]);
+const AMBIENT: (&str, &[&str]) = ("ambient.json.gz", &["ambient"]);
+
 /// Fails on any disagreement. `ask` chooses the questions of a case.
-fn compare_recording(ask: fn(&RecordedCase) -> RecordedCase) -> Score {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/data/generated/cases.json.gz");
+fn compare_recording((file, families): (&str, &[&str]), ask: fn(&RecordedCase) -> RecordedCase) -> Score {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/data/generated").join(file);
     let recording = Recording::read(&file).unwrap();
     let explainer = Explainer { program: env!("CARGO_BIN_EXE_mesh-tracer").into(), world: &recording.world };
     let (mut score, mut disagreements) = (Score::default(), Vec::new());
@@ -23,19 +27,25 @@ fn compare_recording(ask: fn(&RecordedCase) -> RecordedCase) -> Score {
         }
     }
     assert!(disagreements.is_empty(), "{score}\n{}", disagreements.join("\n"));
-    let families: BTreeSet<_> = recording.cases.iter().map(|case| &*case.origin.family).collect();
-    assert_eq!(families, ["egress", "gateway-api", "istio-ingress", "sidecars"].into());
+    let recorded: BTreeSet<_> = recording.cases.iter().map(|case| &*case.origin.family).collect();
+    assert_eq!(Vec::from_iter(recorded), families);
     score
 }
 
 #[test]
 fn explains_the_generated_calls_as_istio_handled_them() {
-    let score = compare_recording(RecordedCase::clone);
+    let score = compare_recording(GATEWAYS, RecordedCase::clone);
     assert!(score.calls() >= 1000 && score.has_few_gaps(), "{score}");
 }
 
 #[test]
 fn finds_the_gateway_of_a_url() {
-    let score = compare_recording(RecordedCase::ask_by_url);
+    let score = compare_recording(GATEWAYS, RecordedCase::ask_by_url);
     assert!(score.agreements >= 100, "{score}");
+}
+
+#[test]
+fn explains_the_generated_calls_of_ambient_mode() {
+    let score = compare_recording(AMBIENT, RecordedCase::clone);
+    assert!(score.calls() >= 300 && score.has_few_gaps(), "{score}");
 }

@@ -131,7 +131,7 @@ pub(super) fn from_destination(index: &Index, flow: &FlowView<'_>, evidence: &Ev
     };
     // Plaintext from a pod in ambient mode comes from an outdated ztunnel, or has bypassed it.
     let may_be_lost = !by_tunnel
-        && client_pod.is_some_and(|pod| is_ambient(pod))
+        && client_pod.is_some_and(|pod| is_redirection_expected(index, pod))
         && index.pod_at(pod_ip, as_of).is_some_and(|pod| is_ambient(pod));
     let lost = may_be_lost.then_some(Circumstances { lost_at_source: true, ..usual });
     for to in possible_destinations(index, arrived) {

@@ -9,10 +9,11 @@ use std::time::Duration;
 use tracer_engine::record::{FlowOutcome, FlowRecord, Record, Reporter, Traffic};
 use tracer_engine::socket::{ConnectError, Payload};
 use tracer_istio::mesh::facts::{
-    Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Fact, MtlsMode,
+    AmbientCapture, Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Enrolment,
+    Fact, MtlsMode, Pod,
 };
 use tracer_istio::net::Endpoint;
-use tracer_istio::verdict::{Basis, Cause, Class, Reason, Security};
+use tracer_istio::verdict::{Basis, Cause, Class, Reason, Security, Symptom};
 
 const CLIENT: &str = "amb/api-0";
 const SERVER: &str = "amb/db-0";
@@ -498,4 +499,63 @@ fn recognizes_the_dns_server_of_ztunnel() {
     lab.relay(&mut [&mut upstream, &mut query], Sender::Server, &Payload::Other);
     lab.wire.close(&query, Sender::Client);
     assert_eq!(only_flow(&lab.records_of_all()).verdict.reason, Some(Reason::Passthrough));
+}
+
+fn change_pod(cluster: &mut Cluster, name: &str, change: impl FnOnce(&mut Pod)) {
+    let pod = cluster.facts.iter_mut().find_map(|fact| match fact {
+        Fact::Pod(pod) if pod.key == key(name) => Some(pod),
+        _ => None,
+    });
+    change(pod.expect("the pod"));
+}
+
+fn label(cluster: &mut Cluster, name: &str, key: &str, value: &str) {
+    change_pod(cluster, name, |pod| pod.labels = [(key.into(), value.into())].into_iter().collect());
+}
+
+/// The same refusal on the wire has the cause that the objects show.
+#[test]
+fn names_why_no_ztunnel_takes_a_connection() {
+    for (ztunnel_is_ready, is_pending, cause) in [
+        (Some(false), false, Some(Cause::ZtunnelDown)),
+        (Some(true), true, Some(Cause::EnrolmentPending)),
+        (Some(true), false, Some(Cause::RedirectionLost)),
+        (None, false, None),
+    ] {
+        let mut cluster = cluster(MtlsMode::Strict);
+        if let Some(is_ready) = ztunnel_is_ready {
+            cluster = cluster.plain("istio-system/ztunnel-0", "10.244.1.2");
+            change_pod(&mut cluster, "istio-system/ztunnel-0", |pod| pod.ready = is_ready);
+        }
+        let capture = AmbientCapture { is_pending, ..AmbientCapture::default() };
+        change_pod(&mut cluster, SERVER, |pod| pod.enrolment = Enrolment::Ambient(capture).into());
+        let mut lab = Lab::new(cluster);
+        let app = connect_captured(&mut lab, CLIENT, TO_SERVER);
+        // istiod announces no tunnel for a pending pod.
+        let to = endpoint(if is_pending { TO_SERVER } else { "10.244.1.81:15008" });
+        let upstream = connect_ztunnel(&mut lab, CLIENT, CLIENT, to);
+        lab.wire.fail(&upstream, ConnectError::Refused);
+        lab.wire.reset(&app, Sender::Server);
+        let records = crate::lab::run(&lab.cluster, lab.wire.events.clone());
+        let verdict = &only_flow(&records).verdict;
+        assert_eq!((verdict.reason, verdict.cause()), (Some(Reason::ZtunnelNotServing), cause), "{records:#?}");
+    }
+}
+
+/// Without its label, the pod is leaving the mesh, and istio-cni has yet to remove the annotation.
+#[test]
+fn reports_a_delivered_call_that_bypassed_ztunnel() {
+    for (mode, symptom) in [("ambient", Some(Symptom::ZtunnelBypassed)), ("none", None)] {
+        let mut cluster = cluster(MtlsMode::Strict);
+        label(&mut cluster, SERVER, "istio.io/dataplane-mode", mode);
+        let mut lab = Lab::new(cluster);
+        let mut call = lab.connect(PLAIN, TO_SERVER);
+        let (app, from) = (lab.app_process(SERVER), call.client.local);
+        lab.wire.accept(&mut call, app, endpoint(TO_SERVER), from);
+        lab.wire.send(&mut call, Sender::Client, &payloads::OTHER);
+        lab.wire.send(&mut call, Sender::Server, &payloads::OTHER);
+        lab.wire.close(&call, Sender::Client);
+        let records = crate::lab::run(&lab.cluster, lab.wire.events.clone());
+        assert_eq!(only_flow(&records).symptom, symptom, "{records:#?}");
+    }
 }

@@ -8,7 +8,8 @@ use tracer_engine::record::{FlowRecord, Record, VerdictScope};
 use tracer_engine::socket::{Lookup, LookupEvent, LookupResult, Socket, SocketOwner};
 use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_istio::mesh::facts::{
-    Delta, Fact, Kind, LabelSelector, NetworkPolicy, NetworkPort, PolicyDirection, ServiceKind, Transport,
+    AmbientCapture, Delta, Enrolment, Fact, Kind, LabelSelector, NetworkPolicy, NetworkPort, PolicyDirection,
+    ServiceKind, Transport,
 };
 use tracer_istio::net::{Cookie, Ktime};
 use tracer_istio::verdict::reason_rows;
@@ -150,6 +151,21 @@ fn explains_each_reason_and_cause() {
         check(Some(egress.clone()), silence, "dns-no-answer/policy-egress", text);
     }
     check(Some(ingress), event("server", NoAnswer, DNS), "dns-no-answer/policy-ingress", "without any ingress rule.");
+    let mut web = cluster().facts.into_iter().find(|fact| fact.key() == crate::lab::key("shop/web-0"));
+    let mut ztunnel = Cluster::new(&[]).plain("istio-system/ztunnel-0", "10.244.1.2").facts.pop();
+    if let Some(Fact::Pod(pod)) = &mut ztunnel {
+        pod.ready = false;
+    }
+    for (is_pending, cause) in [(true, "enrolment-pending"), (false, "ztunnel-down")] {
+        if let Some(Fact::Pod(pod)) = &mut web {
+            pod.enrolment = Enrolment::Ambient(AmbientCapture { is_pending, dns: true, inbound: true }).into();
+        }
+        let mut cluster = cluster();
+        cluster.facts.extend(web.iter().chain(&ztunnel).cloned());
+        let record = judge(engine(&cluster), event("server", NoAnswer, DNS), None).unwrap();
+        assert_eq!(verdict(&record), format!("dns-no-answer/{cause}"), "{}", details(&record));
+        covered.insert((record.verdict.reason.unwrap(), record.verdict.cause()));
+    }
 
     let rows = reason_rows().map(|(reason, cause, _)| (reason, cause));
     assert_eq!(

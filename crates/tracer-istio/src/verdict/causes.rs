@@ -284,7 +284,7 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "Retry; if it continues, check what the client's ztunnel knows of the pod (`istioctl ztunnel-config workloads`).",
     AmbientPolicyDenied / HttpRuleAtZtunnel:
         "A policy of the destination has a condition on HTTP or a token, which ztunnel cannot check, so it drops such an ALLOW rule, and applies such a DENY rule without that condition."
-        "Give the Service a waypoint, attach the policy to it with `targetRefs`, and admit the waypoint's principal to the pods; without the condition, a rule would admit all requests." Delivered,
+        "Give the Service a waypoint, attach the policy to it with `targetRefs`, and admit the waypoint's principal to the pods; without the condition, a rule would admit all requests, also those without a token." Delivered,
     AmbientPolicyDenied / PrincipalWithScheme:
         "A policy of the destination names the client's principal with `spiffe://` in front, so the rule never matches."
         "Write the principal as `TRUST-DOMAIN/ns/NAMESPACE/sa/ACCOUNT`." Delivered,

@@ -91,6 +91,20 @@ const TESTED_WITH_REPLIES: &[(Reason, Option<Cause>)] = &[
     (Reason::InvalidResponse, None),
 ];
 
+/// The causes of ambient mode that `tests/commands/ambient.rs` of the client or `tests/flow/ambient.rs` of the engine covers.
+const TESTED_IN_AMBIENT_MODE: &[(Reason, Option<Cause>)] = &[
+    (Reason::AmbientPolicyDenied, Some(Cause::HttpRuleAtZtunnel)),
+    (Reason::AmbientPolicyDenied, Some(Cause::PrincipalWithScheme)),
+    (Reason::AmbientPolicyDenied, Some(Cause::PeerIsWaypoint)),
+    (Reason::AmbientPolicyDenied, Some(Cause::PeerIsGateway)),
+    (Reason::AmbientPolicyDenied, Some(Cause::WaypointBypassed)),
+    (Reason::AmbientPolicyDenied, Some(Cause::GatewaySkipsWaypoint)),
+    (Reason::ZtunnelNotServing, Some(Cause::ZtunnelDown)),
+    (Reason::ZtunnelNotServing, Some(Cause::EnrolmentPending)),
+    (Reason::ZtunnelNotServing, Some(Cause::RedirectionLost)),
+    (Reason::NetworkPolicyDenied, Some(Cause::ProbeAddress)),
+];
+
 const POD: &str = "10.0.0.2:9000";
 const IP: &str = "10.0.0.2";
 const NODE_PORT: &str = "192.0.2.1:30080";
@@ -198,6 +212,23 @@ fn walk_by_outdated_ztunnel() -> Vec<Outcome> {
     ambient(&mut mesh);
     let circumstances = Circumstances { outdated_ztunnel: true, ..Circumstances::default() };
     walk(&mesh.index, &Call { circumstances, ..call("amb/a-0", "10.0.0.21:9000", ClientBytes::Other) }, Ktime(2))
+}
+
+/// Adds [`ambient`], and a pod that is labelled for ambient mode but not captured.
+fn labelled(mesh: &mut Mesh) {
+    ambient(mesh);
+    mesh.pod_with("amb/late-0", "10.0.0.22", |pod| {
+        (pod.enrolment, pod.tls_mode_istio) = (Enrolment::None.into(), false);
+        pod.labels = [("istio.io/dataplane-mode".into(), "ambient".into())].into_iter().collect();
+    });
+}
+
+/// Simulates a call of a pod in ambient mode that has bypassed its ztunnel.
+fn walk_without_redirection(mode: MtlsMode, to: &str) -> Vec<Outcome> {
+    let mut mesh = Mesh::strict();
+    ambient(mesh.mtls_mode("istio-system", mode));
+    let circumstances = Circumstances { lost_at_source: true, ..Circumstances::default() };
+    walk(&mesh.index, &Call { circumstances, ..call("amb/a-0", to, ClientBytes::Other) }, Ktime(2))
 }
 
 fn rule(mesh: &mut Mesh, mode: ClientTlsMode) {
@@ -355,6 +386,13 @@ const ROWS: &[ReasonRow] = {
         (R::ServerFirstStall, Some(C::HttpCodec), || walk_changed_from("legacy/plain", |m| { headless("http")(m); m.mtls_mode("istio-system", MtlsMode::Disable); }, POD, ClientBytes::Nothing)),
         (R::AmbientPolicyDenied, None, || walk_changed(ambient, "10.0.0.21:7777", ClientBytes::Other)),
         (R::AmbientPolicyDenied, Some(C::SourceNotInMesh), || walk_changed_from("legacy/plain", ambient, "10.0.0.21:9000", ClientBytes::Other)),
+        (R::AmbientPolicyDenied, Some(C::NotCaptured), || walk_changed_from("amb/late-0", labelled, "10.0.0.21:9000", ClientBytes::Other)),
+        (R::PlaintextToStrict, Some(C::NotCaptured), || walk_changed_from("amb/late-0", labelled, POD, ClientBytes::Other)),
+        (R::SourceUncaptured, Some(C::NotCaptured), || walk_changed_from("amb/late-0", |m| { labelled(m); permissive(m); }, POD, ClientBytes::Other)),
+        (R::Passthrough, Some(C::NotCaptured), || walk_changed_from("amb/a-0", labelled, "10.0.0.22:9000", ClientBytes::Other)),
+        (R::AmbientPolicyDenied, Some(C::RedirectionLost), || walk_without_redirection(MtlsMode::Strict, "10.0.0.21:9000")),
+        (R::PlaintextToStrict, Some(C::RedirectionLost), || walk_without_redirection(MtlsMode::Strict, POD)),
+        (R::SourceUncaptured, Some(C::RedirectionLost), || walk_without_redirection(MtlsMode::Permissive, POD)),
         (R::AmbientPolicyDenied, Some(C::EndpointTooNew), walk_by_outdated_ztunnel),
         (R::AmbientPolicyDenied, Some(C::SidecarToAmbient), || walk_changed(ambient, "10.0.0.21:9000", ClientBytes::Other)),
         (R::AuthorizationDenied, None, || walk_changed(|m| {
@@ -416,7 +454,7 @@ fn covers_every_reason_and_cause() {
         .iter()
         .map(|(reason, cause, _)| (*reason, *cause))
         .chain(TESTED_WITH_EVENTS)
-        .chain(TESTED_WITH_REPLIES.iter().copied())
+        .chain(TESTED_WITH_REPLIES.iter().chain(TESTED_IN_AMBIENT_MODE).copied())
         .collect();
     // `walk` never returns the cause `ConfigurationTooNew`. `tests/flow/late_facts.rs` tests this cause.
     // The tests of `explain` cover the reasons and causes of gateways, and demand a case for each of them.

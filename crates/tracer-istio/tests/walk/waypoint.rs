@@ -120,7 +120,7 @@ fn names_only_the_extensions_that_are_attached_to_the_waypoint() {
         let named =
             [Kind::EnvoyFilter, Kind::WasmPlugin].map(|kind| Caveat::WaypointExtension { kind, key: key.clone() });
         let outcomes = walk(&mesh.index, &call(CLIENT, HTTP, http("x")), Ktime(2));
-        assert_eq!(outcomes[0].caveats[1..], *if is_named { &named[..] } else { &[] }, "{name}");
+        assert_eq!(outcomes[0].caveats[..], *if is_named { &named[..] } else { &[] }, "{name}");
         assert!(named[0].to_string().contains("may change the configuration of the waypoint"));
     }
 }
@@ -234,7 +234,9 @@ fn applies_only_policies_that_target_the_service_or_the_waypoint() {
                 "{name} {target:?}"
             );
         }
-        assert_eq!(mesh.walk_one(CLIENT, POD, http("x")).caveats, [], "ztunnel does not enforce such a policy");
+        let to_pod = mesh.walk_one(CLIENT, POD, http("x"));
+        assert_eq!(to_pod.reason, Reason::AmbientHbone, "ztunnel does not enforce such a policy");
+        assert_eq!(to_pod.finding().is_some(), is_denied, "{name} {target:?}");
     }
 }
 
@@ -458,4 +460,14 @@ fn is_not_reported_as_unready_if_only_its_pod_is_unknown() {
     mesh.endpoint_slice("shop/far", vec![endpoint], &ports.map(Into::into));
     let outcome = mesh.walk_one(CLIENT, TCP, ClientBytes::Other);
     assert_eq!((outcome.reason, outcome.security), (Reason::AmbientHbone, Security::Unknown));
+}
+
+#[test]
+fn the_pod_may_deny_a_tcp_call_before_the_waypoint_does() {
+    let mut mesh = mesh();
+    mesh.upsert(deny("shop/at-waypoint", "front", vec![PolicyTarget::Service("web".into())]));
+    mesh.upsert(deny("shop/at-pods", "shop", Vec::new()));
+    let reasons: Vec<_> = mesh.walk(CLIENT, TCP, ClientBytes::Other).iter().map(|outcome| outcome.reason).collect();
+    assert_eq!(reasons, [Reason::AuthorizationDenied, Reason::AmbientPolicyDenied]);
+    assert_eq!(mesh.reason(CLIENT, HTTP, http("x")), Reason::AuthorizationDenied);
 }

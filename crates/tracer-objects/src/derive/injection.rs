@@ -44,6 +44,8 @@ pub struct Injector {
     proven_tags: HashSet<Name>,
     /// The settings that most workloads with a sidecar share.
     usual: Option<SidecarSettings>,
+    /// Whether the mesh configuration lets new sidecars accept HBONE.
+    enables_hbone: bool,
     /// For each namespace that is missing from the facts but has pods: labels that explain these pods.
     inferred_labels: HashMap<Name, Labels>,
 }
@@ -109,7 +111,8 @@ impl Injector {
         }
         let all: usize = votes.values().sum();
         let usual = votes.into_iter().find(|(_, count)| *count >= 2 && count * 2 > all).map(|(usual, _)| usual);
-        Self { webhooks, proven_tags, usual, inferred_labels }
+        let enables_hbone = index.mesh_config(None).limits.proxy.enables_hbone == Some(true);
+        Self { webhooks, proven_tags, usual, enables_hbone, inferred_labels }
     }
 
     /// Returns the injector after a change of the control plane, or `None` if it stays the same.
@@ -291,7 +294,7 @@ impl Injector {
                 annotations.entry(format!("traffic.sidecar.istio.io/{name}")).or_insert_with(|| value.clone());
             }
             labels.push(("security.istio.io/tlsMode", "istio".to_owned()));
-            if self.usual.as_ref().is_some_and(|usual| usual.accepts_hbone) {
+            if self.enables_hbone || self.usual.as_ref().is_some_and(|usual| usual.accepts_hbone) {
                 labels.push((TUNNEL, "http".to_owned()));
             }
         }

@@ -56,6 +56,7 @@ pub(super) fn lower_proxy_config(config: &EmbeddedProxyConfig) -> ProxySettings 
         idle_timeout: parse_duration(&proxy_metadata.idle_timeout),
         captures_dns: parse_go_bool(&proxy_metadata.dns_capture),
         accepts_http10: (!proxy_metadata.http10.is_empty()).then_some(proxy_metadata.http10 == "1"),
+        enables_hbone: (!proxy_metadata.hbone.is_empty()).then_some(proxy_metadata.hbone == "true"),
         hides_server: proxy_headers.server.as_ref().map(is_unrecognizable),
         hides_service_time: proxy_headers.envoy_debug_headers.as_ref().map(|headers| headers.disabled),
     }

@@ -54,6 +54,8 @@ api_structs! {
         dns_capture: String,
         #[serde(rename = "ISTIO_META_HTTP10")]
         http10: String,
+        #[serde(rename = "ISTIO_META_ENABLE_HBONE")]
+        hbone: String,
     }
 }
 

@@ -236,7 +236,7 @@ fn recognizes_a_sidecar_by_its_container_and_annotation() {
         (PROXY, "", STATUS, "", "gateway"),
         (&*both, "", &*capture_off, "", "sidecar"),
         (app, "", ambient, "", "ambient"),
-        (app, "", "ambient.istio.io/redirection: pending", "", "none"),
+        (app, "", "ambient.istio.io/redirection: pending", "", "ambient"),
         (&*both, INIT, &*sidecar_in_ambient, "", "sidecar"),
         (&*both, INIT, STATUS, "hostNetwork: true", "none"),
     ];

@@ -275,7 +275,7 @@ spec:
         sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, reason, cause) (rate(meshtracer_flow_rejections_total{reporter="source"}[5m]) or rate(meshtracer_flow_rejections_total{reporter="destination",source_workload="unknown"}[5m]))
     - alert: MeshTracerFlowsRejected
       expr: >-
-        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) (rate(meshtracer_flow_rejections_total{reason!~"request-too-large|rate-limited|answered-by-filter|invalid-response|app-not-listening|refused|timed-out|unreachable|abandoned|dropped|stale-pod-ip|keep-alive-race|server-terminating|server-crashed|listener-drained|circuit-breaker-open|route-timeout|proxy-idle-timeout|mesh-handshake-failed|connection-state-lost|packets-lost|no-answer|answer-cut|dns-name-not-found|dns-no-answer|dns-server-error"}[5m])) > 0 unless on (source_workload, reason, cause) (meshtracer_flow_rejections_total{source_workload="unknown",reason=~"no-route|gateway-wrong-protocol"} or meshtracer_flow_rejections_total{source_workload="unknown",cause=~"host-not-served|server-name-unknown|server-name-missing|client-certificate-missing"})
+        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) (rate(meshtracer_flow_rejections_total{reason!~"request-too-large|rate-limited|answered-by-filter|invalid-response|ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|dropped|stale-pod-ip|keep-alive-race|server-terminating|server-crashed|listener-drained|circuit-breaker-open|route-timeout|proxy-idle-timeout|mesh-handshake-failed|connection-state-lost|packets-lost|no-answer|answer-cut|dns-name-not-found|dns-no-answer|dns-server-error"}[5m])) > 0 unless on (source_workload, reason, cause) (meshtracer_flow_rejections_total{source_workload="unknown",reason=~"no-route|gateway-wrong-protocol"} or meshtracer_flow_rejections_total{source_workload="unknown",cause=~"host-not-served|server-name-unknown|server-name-missing|client-certificate-missing"})
       for: 5m
       labels:
         severity: warning
@@ -288,7 +288,7 @@ spec:
           docs/reasons.md#{{ $labels.reason }}
     - alert: MeshTracerFlowsUnanswered
       expr: >-
-        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason) (rate(meshtracer_flow_rejections_total{reason=~"app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip",traffic!="probe"}[5m])) > 0
+        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason) (rate(meshtracer_flow_rejections_total{reason=~"ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip",traffic!="probe"}[5m])) > 0
       for: 5m
       labels:
         severity: warning

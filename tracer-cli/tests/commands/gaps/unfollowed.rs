@@ -65,7 +65,7 @@ fn ambient_mode_needs_a_ready_ztunnel_and_a_finished_enrolment() {
         format!("{ambient}{pod}status: {{podIP: 10.1.0.1, conditions: [{{type: Ready, status: '{ready}'}}]}}\n")
     };
     guard(&ztunnel("True"), WEB).assert(0, &[]);
-    guard(&ztunnel("False"), WEB).assert(1, &["ztunnel-a, which is not ready"]);
+    guard(&ztunnel("False"), WEB).assert(1, &["ztunnel-down", "ztunnel-a) is not ready"]);
     let pending =
         annotate_web(&shop().replace("istio-injection: enabled", ""), "ambient.istio.io/redirection: pending");
     guard(&pending, WEB).assert(1, &["ambient.istio.io/redirection"]);

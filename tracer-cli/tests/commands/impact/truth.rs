@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use tracer_api::{CallImpact, ImpactVerdict};
 use tracer_cli::command::AnswerFormat;
 use tracer_cli::command::facts::ClusterSnapshot;
-use tracer_cli::command::impact::{CallsOptions, ImpactGuard, impact_on_calls};
+use tracer_cli::command::impact::{CallsOptions, Change, ImpactGuard, impact_on_calls};
 use tracer_cli::names::NameScope;
 use tracer_objects::{IstioInstallation, Manifests, ReadOptions, read_facts};
 
@@ -73,7 +73,14 @@ fn run_impact(folder: &Path) -> Vec<CallImpact> {
     let mut out = Vec::new();
     let options =
         CallsOptions { format: AnswerFormat::Json, guard: ImpactGuard::default(), scope: NameScope::default() };
-    let status = impact_on_calls(facts, &manifests, [Ok((String::new(), calls))], options, &mut out).expect("answers");
+    let status = impact_on_calls(
+        facts,
+        Change { manifests: &manifests, ambient: None },
+        [Ok((String::new(), calls))],
+        options,
+        &mut out,
+    )
+    .expect("answers");
     let impacts: Vec<CallImpact> = out
         .split(|byte| *byte == b'\n')
         .filter(|line| !line.is_empty())

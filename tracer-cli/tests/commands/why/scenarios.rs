@@ -1,4 +1,4 @@
-//! Grades `why` on the tapes of `testing/failures/scenarios.yaml`, which were recorded on a real Istio. The grader is the
+//! Grades `why` on the tapes of the scenarios in `testing/failures`, which were recorded on a real Istio. The grader is the
 //! one that judges the scenarios on a cluster.
 
 use super::flow_records::{answer, command};
@@ -11,9 +11,13 @@ use tracer_failure_tests::scenario::{Scenario, read_scenarios};
 /// Returns the faults in the scenarios for which `has_tapes` is true.
 fn find_faults(placement: &str, tapes: &[&str], has_tapes: fn(&Scenario, &Path) -> bool) -> Vec<String> {
     let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/data/failures").join(placement);
-    let scenarios = read_scenarios(&[]).unwrap_or_else(|error| panic!("{error:#}"));
+    let scenarios = read_scenarios(placement.starts_with("ambient"), &[]).unwrap_or_else(|error| panic!("{error:#}"));
     let recorded: Vec<_> = scenarios.iter().filter(|own| has_tapes(own, &data.join(&own.name))).collect();
-    assert!(recorded.len() >= 39, "only {} scenarios have tapes", recorded.len());
+    assert!(
+        recorded.len() >= if placement.starts_with("ambient") { 23 } else { 39 },
+        "only {} scenarios have tapes",
+        recorded.len()
+    );
     let find_fault = |scenario: &Scenario| {
         let folder = data.join(&scenario.name);
         let Ok(output) = fs::read_to_string(folder.join(CLIENT_OUTPUT)) else { return Some("no tapes".to_owned()) };
@@ -44,5 +48,11 @@ fn tells_the_truth_about_each_scenario_on_two_nodes() {
 #[test]
 fn tells_the_truth_about_the_scenarios_on_one_node() {
     let faults = find_faults("one-node", &["node.tape"], |_, folder| folder.exists());
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+#[test]
+fn tells_the_truth_about_each_scenario_of_ambient_mode() {
+    let faults = find_faults("ambient-two-nodes", &["client-node.tape", "server-node.tape"], |_, _| true);
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }

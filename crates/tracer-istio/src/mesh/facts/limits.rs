@@ -45,6 +45,8 @@ pub struct ProxySettings {
     pub captures_dns: Option<bool>,
     /// `proxyMetadata.ISTIO_META_HTTP10`
     pub accepts_http10: Option<bool>,
+    /// `proxyMetadata.ISTIO_META_ENABLE_HBONE`. For a running pod, its label `networking.istio.io/tunnel` decides.
+    pub enables_hbone: Option<bool>,
     /// Whether `proxyHeaders.server` removes the header `server`, or gives it a value other than Envoy's.
     pub hides_server: Option<bool>,
     /// Whether `proxyHeaders.envoyDebugHeaders` removes `x-envoy-upstream-service-time`.
@@ -91,6 +93,7 @@ impl ProxySettings {
             idle_timeout: self.idle_timeout.or(fallback.idle_timeout),
             captures_dns: self.captures_dns.or(fallback.captures_dns),
             accepts_http10: self.accepts_http10.or(fallback.accepts_http10),
+            enables_hbone: self.enables_hbone.or(fallback.enables_hbone),
             hides_server: self.hides_server.or(fallback.hides_server),
             hides_service_time: self.hides_service_time.or(fallback.hides_service_time),
         }

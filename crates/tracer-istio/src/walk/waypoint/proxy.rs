@@ -80,16 +80,27 @@ impl<'a> WaypointProxy<'_, 'a> {
         let doubts = check.caveats(self.scope.proxy.proxy);
         path.caveats.extend(doubts.map(|doubt| Caveat::WaypointPolicy(Box::new(doubt))));
         left_out::add_waypoint_caveats(self.onward, &mut path, &self.scope, self.service.map(AsRef::as_ref));
-        let end = match (check.refusal, self.service.zip(port)) {
-            (Some(Refusal::Token(_)), _) => SourceEnd::answered(Reason::TokenRefused, 401),
-            (Some(Refusal::Denied(_)), _) => reject(&path, Reason::AuthorizationDenied, 403),
-            (None, None) => return self.connect_to_pod(path, out),
-            (None, Some((service, port))) if path.decisions.took_http_chain => {
-                return self.route_request(path, service, port, out);
-            }
-            (None, Some((service, port))) => return self.route_connection(path, service, port, out),
+        let end = match check.refusal {
+            Some(Refusal::Token(_)) => SourceEnd::answered(Reason::TokenRefused, 401),
+            Some(Refusal::Denied(_)) => reject(&path, Reason::AuthorizationDenied, 403),
+            None => return self.forward(path, port, out),
         };
+        // For TCP, Envoy connects before it checks its policies, so the connection may end for another reason first.
+        let mut earlier = Outcomes::new();
+        if !path.decisions.took_http_chain {
+            self.forward(path.clone(), port, &mut earlier);
+            earlier.retain(|own| matches!(own.reason, Reason::AmbientPolicyDenied | Reason::NoHealthyUpstream));
+        }
         hop::end_at_source(self.onward, path, end, out);
+        out.extend(earlier);
+    }
+
+    fn forward<T: Trace>(&self, path: SourcePath<'a, T>, port: Option<&'a RegistryPort>, out: &mut Outcomes) {
+        match self.service.zip(port) {
+            None => self.connect_to_pod(path, out),
+            Some((service, port)) if path.decisions.took_http_chain => self.route_request(path, service, port, out),
+            Some((service, port)) => self.route_connection(path, service, port, out),
+        }
     }
 
     /// W3: follows every route that a request to a Service may take. The called address selects the Service, whatever

@@ -5,17 +5,33 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
-use serde_json::Value;
+use serde_json::{Value, json};
+use tracer_generator::case::{items, text};
 use tracer_generator::judge::Grade;
 use tracer_generator::recording::RecordedCase;
 use tracer_generator::why::{find_record, grade_record, has_visible_failure};
 use tracer_harness::shell;
 
-use crate::api::wait_for;
+use crate::api::{ApiServer, wait_for};
 use crate::client::CallResult;
 
 /// The slowest verdict of a daemon takes 12 s.
 const VERDICT_SECONDS: f64 = 14.0;
+
+/// Restarts the daemons without `--journal-fold`, if they have it. A fold lacks the client ports that identify the calls.
+pub(crate) fn stop_folding(api: &ApiServer) -> Result<()> {
+    let daemons = api.get("/apis/apps/v1/namespaces/mesh-tracer/daemonsets/mesh-tracer")?;
+    let all = items(&daemons["spec"]["template"]["spec"]["containers"][0]["args"]);
+    let args: Vec<_> = all.iter().filter(|arg| !text(arg).starts_with("--journal-fold=")).collect();
+    let patch = json!([{ "op": "replace", "path": "/spec/template/spec/containers/0/args", "value": args }]);
+    let run = |verb: &[&str], flags: &[&str]| {
+        shell::read_output(
+            api.kubectl().args(verb).args(["daemonset/mesh-tracer", "--namespace=mesh-tracer"]).args(flags),
+        )
+    };
+    run(&["patch"], &["--type=json", "--patch", &patch.to_string()])?;
+    run(&["rollout", "status"], &["--timeout=180s"]).map(drop)
+}
 
 /// Waits for the record of each call, and then asks `why` about each client. Returns each call's grade and record.
 pub(crate) fn grade_calls(

@@ -5,6 +5,7 @@
 mod api;
 mod world;
 mod proxy;
+mod ztunnel;
 mod client;
 mod stage;
 mod daemons;
@@ -40,6 +41,9 @@ struct Options {
     /// Use the running cluster of this kubeconfig, which must be the first flag [default: start a cluster]
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
+    /// Generate cases of ambient mode, for a cluster with its ztunnel
+    #[arg(long, conflicts_with = "replay")]
+    ambient: bool,
     /// Compare `explain` with these recordings, without a cluster
     #[arg(long, value_name = "FILE", num_args = 1.., conflicts_with_all = ["kubeconfig", "record"])]
     replay: Vec<PathBuf>,
@@ -141,8 +145,11 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
 fn run_on_cluster(workspace: &Workspace, programs: &Path, program: PathBuf, report: &mut Report<'_>) -> Result<()> {
     let options = report.options;
     let sources = workspace.root().join("testing/generator");
-    let generator = Generator::read(&sources.join("grammar"))?;
+    let generator = Generator::read(&sources.join("grammar"), options.ambient)?;
     let api = ApiServer::connect(workspace, options.kubeconfig.as_ref().context("no cluster; add --kubeconfig FILE")?)?;
+    if !options.without_why {
+        daemons::stop_folding(&api)?;
+    }
     let mut placeholders = world::build_programs(&sources.join("app"), programs)?;
     world::create_world(&api, &generator.grammar, &mut placeholders)?;
     let mut stage = Stage::new(&api, &generator.grammar, placeholders)?;

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
@@ -21,9 +21,32 @@ const STATISTICS: &str = "_manager|^filesystem|^http.admin|config_reload|update_
 pub(crate) struct Proxy {
     pub(crate) pod: String,
     address: String,
-    is_gateway: bool,
-    /// The lines of the access log since the start of the pod.
-    log: Arc<Mutex<Vec<String>>>,
+    role: ProxyRole,
+    log: FollowedLog,
+}
+
+/// Some lines of a proxy's log since the start of its pod.
+pub(crate) struct FollowedLog(Arc<Mutex<Vec<String>>>);
+
+impl FollowedLog {
+    pub(crate) fn start(api: &ApiServer, pod: &Value, is_kept: fn(&str) -> bool) -> Result<Self> {
+        let (status, stream) =
+            api.open("GET", &format!("{}/log?container={CONTAINER}&follow=true", object_path(pod)), "")?;
+        ensure!(status == 200, "cannot read the log of {}: status {status}", full_name(pod));
+        let log = Self(Arc::default());
+        let shared = Self(Arc::clone(&log.0));
+        // The thread ends with `kubectl proxy`.
+        thread::spawn(move || {
+            for line in stream.lines().map_while(Result::ok).filter(|line| is_kept(line)) {
+                shared.lines().push(line);
+            }
+        });
+        Ok(log)
+    }
+
+    pub(crate) fn lines(&self) -> MutexGuard<'_, Vec<String>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// The statistics of one Envoy, in the format of Prometheus.
@@ -34,19 +57,13 @@ impl Proxy {
     pub(crate) fn follow(api: &ApiServer, pod: &Value) -> Result<Option<Self>> {
         let mut containers = ["containers", "initContainers"].iter().flat_map(|key| items(&pod["spec"][key]));
         let Some(container) = containers.find(|container| container["name"] == CONTAINER) else { return Ok(None) };
-        let (status, stream) =
-            api.open("GET", &format!("{}/log?container={CONTAINER}&follow=true", object_path(pod)), "")?;
-        ensure!(status == 200, "cannot read the log of {}: status {status}", full_name(pod));
-        let log = Arc::new(Mutex::new(Vec::new()));
-        let shared = Arc::clone(&log);
-        // The thread ends with `kubectl proxy`.
-        thread::spawn(move || {
-            for line in stream.lines().map_while(Result::ok).filter(|line| line.starts_with('[')) {
-                shared.lock().unwrap_or_else(PoisonError::into_inner).push(line);
-            }
-        });
-        let (address, is_gateway) = (text(&pod["status"]["podIP"]).to_owned(), container["args"][1] == "router");
-        Ok(Some(Self { pod: full_name(pod), address, is_gateway, log }))
+        let role = match text(&container["args"][1]) {
+            "router" => ProxyRole::Gateway,
+            "waypoint" => ProxyRole::Waypoint,
+            _ => ProxyRole::DestinationProxy,
+        };
+        let log = FollowedLog::start(api, pod, |line| line.starts_with('['))?;
+        Ok(Some(Self { pod: full_name(pod), address: text(&pod["status"]["podIP"]).to_owned(), role, log }))
     }
 
     pub(crate) fn read_statistics(&self) -> Result<Statistics> {
@@ -67,15 +84,14 @@ impl Proxy {
 
     /// Returns the number of log lines that have arrived.
     pub(crate) fn count_lines(&self) -> usize {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner).len()
+        self.log.lines().len()
     }
 
     /// Returns the log lines after the first `skipped`, each with the time at which its request began.
     pub(crate) fn read_log(&self, skipped: usize) -> Result<Vec<(String, LogLine)>> {
-        let role = if self.is_gateway { ProxyRole::Gateway } else { ProxyRole::DestinationProxy };
-        let log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
+        let log = self.log.lines();
         let parse = |line: &String| {
-            LogLine::parse(line, &self.pod, role)
+            LogLine::parse(line, &self.pod, self.role)
                 .with_context(|| format!("{} logs in another format: {line}", self.pod))
         };
         log.iter().skip(skipped).map(parse).collect()

@@ -6,20 +6,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 use tracer_generator::case::{Call, Case, full_name, is_same_object, items, text};
-use tracer_generator::grammar::Grammar;
+use tracer_generator::grammar::{Grammar, flatten};
 use tracer_generator::recording::RecordedCase;
 use tracer_generator::truth::ProxyRole;
 
 use crate::api::{ApiServer, wait_for};
 use crate::client::{CallResult, Client};
 use crate::proxy::{Proxy, Statistics};
-use crate::world::{DEPLOYED_SERVICE, ENDPOINT_SLICE, Placeholders, SERVICE, list_own_pods, trim_object};
+use crate::world::{API_GATEWAY, DEPLOYED_SERVICE, ENDPOINT_SLICE, Placeholders, SERVICE, list_own_pods, trim_object};
+use crate::ztunnel::Ztunnels;
 
 /// The label of the objects of a case.
 const LABEL: &str = "generated-case";
-const API_GATEWAY: (&str, &str) = ("gateway.networking.k8s.io/v1", "Gateway");
+/// The label of the objects that istiod creates for a Gateway. They also have the labels of that Gateway.
+const DEPLOYED_BY: &str = "gateway.istio.io/managed";
 /// The kinds that a case may have.
-const CASE_KINDS: [(&str, &str); 13] = [
+const CASE_KINDS: [(&str, &str); 14] = [
+    SERVICE,
     ("networking.istio.io/v1", "Gateway"),
     API_GATEWAY,
     ("networking.istio.io/v1", "VirtualService"),
@@ -52,6 +55,7 @@ pub(crate) struct Stage<'a> {
     grammar: &'a Grammar,
     placeholders: Placeholders,
     proxies: Vec<Proxy>,
+    ztunnels: Ztunnels,
     clients: BTreeMap<String, Client>,
     idle_gateway: Value,
 }
@@ -61,7 +65,15 @@ impl<'a> Stage<'a> {
         let pods = list_own_pods(api)?;
         let proxies = pods.iter().filter_map(|pod| Proxy::follow(api, pod).transpose()).collect::<Result<_>>()?;
         let idle_gateway = grammar.start(0).expand_rule("idle-gateway")?.pop().context("no idle gateway")?;
-        Ok(Self { api, grammar, placeholders, proxies, clients: BTreeMap::new(), idle_gateway })
+        Ok(Self {
+            api,
+            grammar,
+            placeholders,
+            proxies,
+            ztunnels: Ztunnels::follow(api)?,
+            clients: BTreeMap::new(),
+            idle_gateway,
+        })
     }
 
     pub(crate) fn perform(&mut self, case: &Case) -> Result<Performance> {
@@ -73,13 +85,15 @@ impl<'a> Stage<'a> {
         for object in &mut objects {
             // The labels of a Gateway are copied to its pod, which must stay.
             if !is_same_object(object, &self.idle_gateway) {
-                object["metadata"]["labels"] = json!({ LABEL: "true" });
+                object["metadata"]["labels"][LABEL] = "true".into();
             }
             if let Err(reason) = self.api.try_apply(object, "")? {
                 return Ok(Performance::Refused(reason));
             }
         }
         let ports = self.wait_for_controllers()?;
+        let services = objects.iter().filter(|object| object["kind"] == "Service").count();
+        wait_for("the EndpointSlices", || Ok((self.list_case_slices()?.len() == services).then_some(())))?;
         // A push sends clusters before listeners and routes. So only the second marker proves that the first push is over.
         self.push_marker()?;
         self.push_marker()?;
@@ -109,12 +123,22 @@ impl<'a> Stage<'a> {
     pub(crate) fn clear(&self) -> Result<()> {
         self.api.apply(&self.idle_gateway, "")?;
         self.list_case_objects()?.iter().try_for_each(|object| self.api.delete(object))?;
+        self.list_case_slices()?.iter().try_for_each(|slice| self.api.delete(slice))?;
         self.push_marker()
+    }
+
+    /// An EndpointSlice has the labels of its Service.
+    fn list_case_slices(&self) -> Result<Vec<Value>> {
+        let mut slices = self.api.list(ENDPOINT_SLICE, &format!("?labelSelector={LABEL}"))?;
+        slices.retain(|slice| slice["metadata"]["labels"][DEPLOYED_BY].is_null());
+        Ok(slices)
     }
 
     fn list_case_objects(&self) -> Result<Vec<Value>> {
         let lists = CASE_KINDS.map(|kind| self.api.list(kind, &format!("?labelSelector={LABEL}")));
-        Ok(lists.into_iter().collect::<Result<Vec<_>>>()?.concat())
+        let mut objects = lists.into_iter().collect::<Result<Vec<_>>>()?.concat();
+        objects.retain(|object| object["metadata"]["labels"][DEPLOYED_BY].is_null());
+        Ok(objects)
     }
 
     /// Returns the Gateway `public`, its Service and its EndpointSlice.
@@ -129,7 +153,8 @@ impl<'a> Stage<'a> {
     }
 
     fn read_case_facts(&self) -> Result<Vec<Value>> {
-        Ok([self.list_case_objects()?, self.list_deployed_objects()?].concat().into_iter().map(trim_object).collect())
+        let objects = [self.list_case_objects()?, self.list_case_slices()?, self.list_deployed_objects()?];
+        Ok(objects.concat().into_iter().map(trim_object).collect())
     }
 
     /// Waits until each Gateway of the Gateway API has its status, and the deployed Service its ports. Returns these ports.
@@ -154,7 +179,7 @@ impl<'a> Stage<'a> {
         // The version of the API server's data is a number that no earlier marker had.
         let number = self.api.get("/api/v1/namespaces?limit=1")?["metadata"]["resourceVersion"].take();
         let marker = self.grammar.start(0).expand_with("number", number.clone(), &json!("$marker"))?;
-        self.api.apply(&marker, "")?;
+        flatten([marker]).iter().try_for_each(|marker| self.api.apply(marker, ""))?;
         for proxy in &self.proxies {
             let what = format!("istiod's push to {}", proxy.pod);
             wait_for(&what, || Ok(proxy.read_statistics()?.has_marker(text(&number)).then_some(())))?;
@@ -209,7 +234,12 @@ impl<'a> Stage<'a> {
     /// Makes the calls one after the other, and gives each the log lines that began while it ran.
     fn make_calls(&mut self, calls: &[Call]) -> Result<Vec<CallResult>> {
         let skipped: Vec<_> = self.proxies.iter().map(Proxy::count_lines).collect();
-        let mut results = calls.iter().map(|call| self.call(call)).collect::<Result<Vec<_>>>()?;
+        let mut results = Vec::new();
+        for call in calls {
+            let mut result = self.call(call)?;
+            result.truth.log.extend(self.ztunnels.find_ending(&result)?);
+            results.push(result);
+        }
         let mut lines = Vec::new();
         for (proxy, skipped) in self.proxies.iter().zip(skipped) {
             // Envoy counts a line at once, but writes its log only once a second.
@@ -225,6 +255,9 @@ impl<'a> Stage<'a> {
                 let mut line = line.clone();
                 if line.pod == call.from {
                     line.role = ProxyRole::SourceProxy;
+                }
+                if line.is_of_tunnel() && log.iter().any(|own| own.pod == line.pod && !own.is_of_tunnel()) {
+                    continue;
                 }
                 // After a retry, the last attempt counts.
                 log.retain(|earlier| earlier.pod != line.pod);

@@ -23,12 +23,14 @@ pub(crate) const DEPLOYED_SERVICE: &str = "gen-edge/public-istio";
 pub(crate) const POD: (&str, &str) = ("v1", "Pod");
 pub(crate) const SERVICE: (&str, &str) = ("v1", "Service");
 pub(crate) const ENDPOINT_SLICE: (&str, &str) = ("discovery.k8s.io/v1", "EndpointSlice");
+pub(crate) const API_GATEWAY: (&str, &str) = ("gateway.networking.k8s.io/v1", "Gateway");
 const NAMESPACE: (&str, &str) = ("v1", "Namespace");
 const NODE: (&str, &str) = ("v1", "Node");
 
 /// The kinds of the shared facts. EnvoyFilters are left out: the lab's only one stands in for a filter that Istio's own
 /// Envoy has built in.
-const SHARED_KINDS: [(&str, &str); 11] = [
+const SHARED_KINDS: [(&str, &str); 12] = [
+    API_GATEWAY,
     NAMESPACE,
     NODE,
     POD,
@@ -143,6 +145,7 @@ pub(crate) fn read_shared_facts(api: &ApiServer) -> Result<Vec<Value>> {
             "Node" | "GatewayClass" => true,
             "Namespace" => name.starts_with(PREFIX) || name == "istio-system",
             "Secret" => is_own,
+            "Gateway" => is_own && object["spec"]["gatewayClassName"] == "istio-waypoint",
             "ConfigMap" => is_of_istio && name != "values" || is_own && name == "public",
             "PeerAuthentication" => namespace == "istio-system",
             "Service" | "EndpointSlice" => (is_own || is_of_istio) && !full_name(object).starts_with(DEPLOYED_SERVICE),
