@@ -186,7 +186,7 @@ pub(crate) fn run_generated_tests(workspace: &Workspace, args: &ScenarioArgs) ->
 
 /// Returns the program of ztunnel that the environment names.
 pub(crate) fn find_ztunnel() -> Option<PathBuf> {
-    std::env::var_os(ZTUNNEL_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from)
+    shell::read_path_variable(ZTUNNEL_VARIABLE)
 }
 
 /// Runs the scenarios, the migrations and the generated cases of ambient mode on one cluster of two nodes.

@@ -3,6 +3,8 @@
 //! Every record of the engine is destructured with all its fields. So a new field breaks the build until this module
 //! handles it.
 
+mod codes;
+
 use crate::record::{
     Candidate, Client, DroppedPackets, Evidence, FailedServer, Failure, GatewayVisit, Leg, Record, RepeatedFlows,
     RevisedVerdict, Server, Symptom,
@@ -13,13 +15,13 @@ use sha2::{Digest, Sha256};
 use std::net::IpAddr;
 use std::time::Duration;
 use tracer_engine::record::{
-    self as engine, Attribution, DataplaneMode, EvidenceKind, FlowId, FlowOutcome, FlowRecord, LegKind, PodIdentity,
-    Reporter, ResetBy, SeenFrom, Traffic, UnknownReason, VerdictScope,
+    self as engine, Attribution, DataplaneMode, EvidenceKind, FlowId, FlowOutcome, FlowRecord, PodIdentity, Reporter,
+    SeenFrom, VerdictScope,
 };
 use tracer_engine::socket::Handshake;
 use tracer_istio::impact::SentBytes;
 use tracer_istio::impact::SentKind;
-use tracer_istio::mesh::facts::{Kind, ObjectKey, Workload};
+use tracer_istio::mesh::facts::{ObjectKey, Workload};
 use tracer_istio::net::Name;
 use tracer_istio::verdict::{self, Verdict, VerdictText};
 use tracer_istio::walk::outcome::ClientBytes;
@@ -442,146 +444,6 @@ pub(crate) fn verdict_text(
     match (verdict.reason, outcome) {
         (None, FlowOutcome::StillConnecting) => verdict::still_connecting_text(),
         _ => verdict.text(server.is_outside()),
-    }
-}
-
-impl PublicCode for Reporter {
-    fn code(self) -> &'static str {
-        match self {
-            Self::Source => "source",
-            Self::Destination => "destination",
-        }
-    }
-}
-
-impl PublicCode for UnknownReason {
-    fn code(self) -> &'static str {
-        match self {
-            Self::FactsNotSynced => "facts-not-synced",
-            Self::PodNotSeenYet => "pod-not-seen-yet",
-            Self::AddressNotUnique => "address-not-unique",
-        }
-    }
-}
-
-impl PublicCode for DataplaneMode {
-    fn code(self) -> &'static str {
-        match self {
-            Self::Sidecar => "sidecar",
-            Self::Ambient => "ambient",
-            Self::Gateway => "gateway",
-            Self::None => "none",
-            Self::Unknown => "unknown",
-        }
-    }
-}
-
-impl PublicCode for VerdictScope {
-    fn code(self) -> &'static str {
-        match self {
-            Self::Connection => "connection",
-            Self::FirstRequest => "first-request",
-            Self::Failure => "failure",
-            Self::Lookup => "lookup",
-        }
-    }
-}
-
-impl PublicCode for SeenFrom {
-    fn code(self) -> &'static str {
-        match self {
-            Self::Start => "start",
-            Self::Middle => "middle",
-        }
-    }
-}
-
-impl PublicCode for Traffic {
-    fn code(self) -> &'static str {
-        match self {
-            Self::App => "app",
-            Self::Probe => "probe",
-            Self::Scrape => "scrape",
-            Self::ControlPlane => "control-plane",
-        }
-    }
-}
-
-impl PublicCode for FlowOutcome {
-    fn code(self) -> &'static str {
-        match self {
-            Self::Established => "established",
-            Self::Refused => "refused",
-            Self::Reset => "reset",
-            Self::TimedOut => "timed-out",
-            Self::Unreachable => "unreachable",
-            Self::Abandoned => "abandoned",
-            Self::Dropped => "dropped",
-            Self::StillConnecting => "still-connecting",
-            Self::Closed => "closed",
-        }
-    }
-}
-
-impl PublicCode for LegKind {
-    fn code(self) -> &'static str {
-        match self {
-            Self::App => "app",
-            Self::Capture => "capture",
-            Self::Upstream => "upstream",
-            Self::Inbound => "inbound",
-            Self::Local => "local",
-        }
-    }
-}
-
-impl PublicCode for ResetBy {
-    fn code(self) -> &'static str {
-        match self {
-            Self::Client => "client",
-            Self::Server => "server",
-        }
-    }
-}
-
-impl PublicCode for EvidenceKind {
-    fn code(self) -> &'static str {
-        match self {
-            Self::Captured => "captured",
-            Self::UpstreamConnect => "upstream-connect",
-            Self::FirstBytes => "first-bytes",
-            Self::InboundCaptured => "inbound-captured",
-            Self::LocalLeg => "local-leg",
-            Self::LocalRefused => "local-refused",
-            Self::Reset => "reset",
-            Self::ClosedUnread => "closed-unread",
-            Self::Hbone => "hbone",
-            Self::Dropped => "dropped",
-            Self::SynRetransmit => "syn-retransmit",
-            Self::TimedOut => "timed-out",
-            Self::Unreachable => "unreachable",
-            Self::Abandoned => "abandoned",
-            Self::Refused => "refused",
-            Self::Silent => "silent",
-            Self::Answer => "answer",
-            Self::Closed => "closed",
-            Self::Retransmit => "retransmit",
-            Self::Unconfirmed => "unconfirmed",
-            Self::Assumed => "assumed",
-            Self::ServiceTranslated => "service-translated",
-            Self::NoSuccess => "no-success",
-            Self::Masqueraded => "masqueraded",
-            Self::Blind => "blind",
-            Self::Bypass => "bypass",
-            Self::NetworkPolicy => "network-policy",
-        }
-    }
-}
-
-/// The code of a kind is its name in Kubernetes or Istio, such as `PeerAuthentication`.
-impl PublicCode for Kind {
-    fn code(self) -> &'static str {
-        self.name()
     }
 }
 

@@ -9,6 +9,9 @@ use std::net::{IpAddr, Ipv4Addr};
 /// The range of all placeholders.
 pub const PLACEHOLDERS: &str = "0.240.0.0/12";
 
+/// The nodes of derived pods. The pods of a workload alternate between them.
+pub const ASSUMED_NODES: [&str; 2] = ["assumed-node-1", "assumed-node-2"];
+
 /// The first address and the size of a part of [`PLACEHOLDERS`], and the text that stands for its addresses.
 struct PlaceholderRange(Ipv4Addr, u32, &'static str);
 

@@ -26,7 +26,7 @@ pub use workload::{InvalidWorkload, MAX_STATEFUL_PODS, WorkloadManifest, find_te
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::IpAddr;
-use tracer_istio::assumed::AssumedAddresses;
+use tracer_istio::assumed::{ASSUMED_NODES, AssumedAddresses};
 use tracer_istio::mesh::facts::{Delta, Fact, Kind, Node, ObjectKey, Service, ServiceKind, Workload};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::{Ktime, Name};
@@ -44,9 +44,6 @@ pub const KINDS: &[&str] = &[
     "Rollout",
     "StatefulSet",
 ];
-
-/// The nodes of derived pods. The pods of a workload alternate between them.
-pub const ASSUMED_NODES: [&str; 2] = ["assumed-node-1", "assumed-node-2"];
 
 /// Returns whether `complete_facts` uses this object.
 pub fn is_needed(object: &Value) -> bool {

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use tracer_failure_tests::cluster::{TestCluster, wait_seconds};
 use tracer_failure_tests::scenario::Scenario;
 use tracer_failure_tests::trial::{Trial, copy_programs};
+use tracer_harness::shell;
 use tracer_harness::workspace::{Profile, Workspace};
 
 use crate::FigureArgs;
@@ -16,7 +17,7 @@ use crate::cpu_time::{ProgramStatistics, read_cpu_time, read_program_time};
 use crate::report::{BenchReport, Bound, Figure};
 
 /// The connections of one run. They fit a container's budget, so the daemons describe each of them.
-const CONNECTIONS: u32 = 1000;
+const CONNECTIONS: u32 = 1500;
 /// The seconds in which the daemons finish the flows of a run.
 const REPORT_SECONDS: u32 = 4;
 
@@ -57,11 +58,19 @@ pub(crate) fn run_ambient_bench(workspace: &Workspace, args: &AmbientBenchArgs) 
     let daemons = find_processes(&cluster.programs().join("mesh-tracer"))?;
     let _statistics = ProgramStatistics::enable()?;
     let mut report = BenchReport::default();
-    for (protocol, client) in [("HTTP", ["call", "-fresh", "x/"]), ("TCP", ["talk", "-renew=1ns", "xquery"])] {
+    for (protocol, [client, flag, step]) in
+        [("HTTP", ["call", "-fresh", "x/"]), ("TCP", ["talk", "-renew=1ns", "xquery"])]
+    {
         let mut costs = [Costs::default(), Costs::default()];
         for round in 0..args.figures.pairs {
+            let idle = measure(&daemons, || Ok(()))?;
             for turn in [round % 2, 1 - round % 2] {
-                measure(&trials[turn], client, &daemons, &mut costs[turn])?;
+                let call =
+                    || trials[turn].run_healthy_client(&[client, flag, "-gap=0", &format!("{CONNECTIONS}{step}")]);
+                let busy = measure(&daemons, call)?;
+                let above_idle = |part: usize| (busy[part] - idle[part] * busy[2] / idle[2]) / f64::from(CONNECTIONS);
+                costs[turn].daemons.push(above_idle(0));
+                costs[turn].probes.push(above_idle(1));
             }
         }
         let [ztunnel, sidecars] = &costs;
@@ -79,20 +88,19 @@ pub(crate) fn run_ambient_bench(workspace: &Workspace, args: &AmbientBenchArgs) 
     Ok(report.meets_bounds())
 }
 
-fn measure(trial: &Trial<'_>, [client, flag, step]: [&str; 3], daemons: &[u32], costs: &mut Costs) -> Result<()> {
+/// Returns the microseconds that the daemons and their probes took during `work`, and the seconds that it lasted.
+fn measure(daemons: &[u32], work: impl FnOnce() -> Result<()>) -> Result<[f64; 3]> {
     let read = || {
         daemons.iter().try_fold((0.0, 0.0), |(daemon, probes), pid| {
             let (own, of_probes) = (read_cpu_time(*pid)?.as_secs_f64(), read_program_time(*pid, |_| true)?);
             anyhow::Ok((daemon + own * 1e6, probes + of_probes as f64 / 1e3))
         })
     };
-    let before = read()?;
-    trial.run_healthy_client(&[client, flag, "-gap=0", &format!("{CONNECTIONS}{step}")])?;
+    let (before, elapsed) = (read()?, shell::start_stopwatch());
+    work()?;
     wait_seconds(REPORT_SECONDS);
     let after = read()?;
-    costs.daemons.push((after.0 - before.0) / f64::from(CONNECTIONS));
-    costs.probes.push((after.1 - before.1) / f64::from(CONNECTIONS));
-    Ok(())
+    Ok([after.0 - before.0, after.1 - before.1, elapsed()])
 }
 
 /// Returns the processes that run this file. The lab's nodes share the machine's kernel.

@@ -11,7 +11,6 @@ use tracer_harness::workspace::Workspace;
 /// One way in which requests fail. `README.md` describes the fields.
 #[derive(Deserialize, Default)]
 #[serde(default, deny_unknown_fields)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a field of the file")]
 pub struct Scenario {
     pub name: String,
     /// Whether the namespace begins with sidecars. The default depends on the file.

@@ -44,9 +44,14 @@ pub fn search_path() -> Vec<PathBuf> {
 /// Returns the folder that `KUBEBUILDER_ASSETS` names, if the variable is set. The variable comes from Kubebuilder's
 /// envtest, and its folder contains etcd, kube-apiserver and kubectl.
 pub fn kubebuilder_assets() -> Option<PathBuf> {
+    read_path_variable("KUBEBUILDER_ASSETS")
+}
+
+/// Returns the path in an environment variable, unless it is unset or empty.
+pub fn read_path_variable(name: &str) -> Option<PathBuf> {
     #[expect(clippy::disallowed_methods, reason = "only this file of the harness reads the environment")]
-    let assets = std::env::var_os("KUBEBUILDER_ASSETS");
-    assets.filter(|assets| !assets.is_empty()).map(PathBuf::from)
+    let value = std::env::var_os(name);
+    value.filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
 /// Returns the folder of the Rust toolchain.
@@ -56,9 +61,7 @@ pub fn sysroot() -> Result<PathBuf> {
 
 /// Returns the folder in which cargo keeps its downloads.
 pub fn cargo_home() -> Option<PathBuf> {
-    #[expect(clippy::disallowed_methods, reason = "only this file of the harness reads the environment")]
-    let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    variable("CARGO_HOME").or_else(|| Some(variable("HOME")?.join(".cargo")))
+    read_path_variable("CARGO_HOME").or_else(|| Some(read_path_variable("HOME")?.join(".cargo")))
 }
 
 /// Returns the names of the environment variables that `cargo run` sets for the package xtask.

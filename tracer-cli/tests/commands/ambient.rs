@@ -143,6 +143,15 @@ fn a_ztunnel_that_may_only_lack_the_cni_agent_is_a_gap() {
 }
 
 #[test]
+fn only_a_real_node_can_lack_its_ztunnel() {
+    let elsewhere = agent("ztunnel", true).replace("n1", "n2");
+    let facts = shop_with(AMBIENT, [CAPTURED; 2]) + &elsewhere;
+    assert_eq!(verdict(&explain(&facts, "cart", TO_WEB)), "ztunnel-not-serving/ztunnel-down");
+    let planned = shop(AMBIENT) + &workload("Deployment", "new", "new");
+    assert_eq!(verdict(&explain(&planned, "new", TO_WEB)), "ambient-hbone");
+}
+
+#[test]
 fn a_users_pod_is_no_ztunnel() {
     let lookalike = TestPod { is_ready: false, ..TestPod::new("ztunnel", 1, "") }.write();
     assert_eq!(verdict(&explain(&(shop_with(AMBIENT, [CAPTURED; 2]) + &lookalike), "cart", TO_WEB)), "ambient-hbone");
@@ -314,6 +323,6 @@ fn names_what_the_move_from_sidecars_loses() {
 #[test]
 fn a_move_without_calls_or_agents_is_not_all_clear() {
     migrate("", "--ambient shop --allow-gaps facts").assert(1, &["no-evidence"]);
-    migrate("", "--calls calls --ambient shop").assert(1, &["No ztunnel is among the facts"]);
+    migrate("", "--calls calls --ambient shop").assert(1, &["No ztunnel of node"]);
     migrate("", "--ambient shoq").assert(2, &["did you mean shop?"]);
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use super::findings::Finding;
 
 const STEPS_DOCUMENT: &str = "docs/classification.md";
+const WAYPOINT_DOCUMENT: &str = "docs/ambient.md";
 const TRAPS_DOCUMENT: &str = "docs/kernel.md";
 
 /// The documents of the repository with their anchors. The code may cite only these.
@@ -39,8 +40,8 @@ impl CitedDocuments {
 /// Returns the documents and anchors that a comment cites.
 ///
 /// A citation has one of three forms. A path in backticks cites a document directly. The words "trap 7" or "Trap 7"
-/// cite a row of the table in `docs/kernel.md`. A name such as "S1", "D1" or "W1" cites a decision in
-/// `docs/classification.md`.
+/// cite a row of the table in `docs/kernel.md`. A name such as "S1" or "D1" cites a decision in
+/// `docs/classification.md`, and "W1" one in `docs/ambient.md`.
 fn citations_in(comment: &str) -> Vec<(String, String)> {
     let mut citations = Vec::new();
     for quoted in comment.split('`').skip(1).step_by(2).filter(|quoted| quoted.starts_with("docs/")) {
@@ -55,7 +56,8 @@ fn citations_in(comment: &str) -> Vec<(String, String)> {
         }
     }
     let is_step = |word: &&&str| word.len() == 2 && matches!(word.as_bytes(), [b'S' | b'D' | b'W', b'0'..=b'9']);
-    citations.extend(words.iter().filter(is_step).map(|step| (STEPS_DOCUMENT.to_owned(), step.to_lowercase())));
+    let document = |step: &str| if step.starts_with('W') { WAYPOINT_DOCUMENT } else { STEPS_DOCUMENT };
+    citations.extend(words.iter().filter(is_step).map(|step| (document(step).to_owned(), step.to_lowercase())));
     citations
 }
 
@@ -101,7 +103,7 @@ mod tests {
     #[test]
     fn checks_capitalized_traps_and_the_steps_of_a_waypoint() {
         let documents = [
-            (Path::new("docs/classification.md"), "- <a id=\"w1\"></a>**W1: Which filter chain matches?**"),
+            (Path::new("docs/ambient.md"), "- <a id=\"w1\"></a>**W1: Which filter chain matches?**"),
             (Path::new("docs/kernel.md"), "| <a id=\"trap-7\"></a>7 |"),
         ];
         let references = CitedDocuments::new(documents.into_iter());

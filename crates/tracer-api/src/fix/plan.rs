@@ -105,11 +105,11 @@ impl Plan {
         let write = |step: &FixStep| match step {
             FixStep::Create(object) => {
                 // No line of a YAML mapping is a bare word.
-                let yaml = super::to_yaml(object.clone().into()).unwrap_or_default();
+                let yaml = super::manifest::to_yaml(object.clone().into()).unwrap_or_default();
                 format!("{rollouts}kubectl{flags} create -f - <<'EOF'\n{yaml}EOF")
             }
             FixStep::Patch { kind, object, method, patch } => {
-                let patch = super::sort_fields(patch.clone()).to_string();
+                let patch = super::manifest::sort_fields(patch.clone()).to_string();
                 let object = if kind == "namespace" { shell_word(&object.name).to_string() } else { name(object) };
                 let [kind, method, patch] = [kind, method, &*patch].map(shell_word);
                 format!("{rollouts}kubectl{flags} patch {kind} {object} --type {method} --patch {patch}")

@@ -71,7 +71,9 @@ pub fn review_migration(facts: &mut ChangedFacts<'_>, namespace: &Name, calls: &
     pods.sort_by(|a, b| (&a.workload, &a.key).cmp(&(&b.workload, &b.key)));
     pods.dedup_by(|a, b| a.workload == b.workload);
     let mut review = Review { index, namespace, losses: BTreeMap::new() };
-    pods.iter().for_each(|pod| review.check_policies(pod));
+    for pod in &pods {
+        review.check_policies(pod);
+    }
     let own = index.keys(Kind::Service).into_iter().filter(|key| key.namespace == *namespace);
     let own = own.filter_map(|key| index.service(&key));
     let called = calls.iter().filter_map(|call| match (&call.from, index.address_owner(call.to.ip, as_of)) {
@@ -80,7 +82,9 @@ pub fn review_migration(facts: &mut ChangedFacts<'_>, namespace: &Name, calls: &
     });
     let services: BTreeMap<_, _> = own.chain(called).map(|service| (&service.hostname, service)).collect();
     if let Some(pod) = pods.first() {
-        services.values().for_each(|service| review.check_routes(service));
+        for service in services.values() {
+            review.check_routes(service);
+        }
         review.check_sidecar_settings(pod);
     }
     let mut losses: Vec<MigrationLoss> = review.losses.into_values().collect();

@@ -77,12 +77,12 @@ pub(crate) const WAYPOINT_CLASS: &str = "istio-waypoint";
 /// Returns the waypoint for connections to the pod's own address (`fetchWaypointForWorkload`). The pod of a gateway or
 /// waypoint never has one.
 pub(crate) fn find_pod_waypoint<'a>(index: &'a Index, pod: &Pod) -> Option<Waypoint<'a>> {
-    Some(find_waypoint(index, requested_by_pod(index, pod)?, &pod.key.namespace, TrafficType::Workload))
+    Some(find_waypoint(index, &requested_by_pod(index, pod)?, &pod.key.namespace, TrafficType::Workload))
 }
 
 /// Returns the waypoint for connections to the address of a Service (`fetchWaypointForService`).
 pub(crate) fn find_service_waypoint<'a>(index: &'a Index, service: &RegistryService) -> Option<Waypoint<'a>> {
-    Some(find_waypoint(index, requested_by_service(index, service)?, &service.key.namespace, TrafficType::Service))
+    Some(find_waypoint(index, &requested_by_service(index, service)?, &service.key.namespace, TrafficType::Service))
 }
 
 /// Returns the waypoint through which an ingress gateway calls a Service (`ingressUseWaypointFromLabels`).
@@ -95,7 +95,7 @@ pub(crate) fn find_gateway_waypoint<'a>(index: &'a Index, service: &RegistryServ
 /// Returns a waypoint of the namespace that can take calls to its Services.
 pub(crate) fn find_own_waypoint<'a>(index: &'a Index, namespace: &Name) -> Option<Waypoint<'a>> {
     let gateways = index.gateways().filter(|own| own.key.namespace == *namespace && is_waypoint(index, own));
-    let waypoints = gateways.map(|own| find_waypoint(index, own.key.clone(), namespace, TrafficType::Service));
+    let waypoints = gateways.map(|own| find_waypoint(index, &own.key, namespace, TrafficType::Service));
     waypoints.filter(|own| matches!(own.state, WaypointState::Ready(_))).min_by_key(|own| own.key.clone())
 }
 
@@ -135,17 +135,17 @@ fn requested_by_labels(labels: &Labels, namespace: &Name) -> Option<ObjectKey> {
 }
 
 /// Returns the waypoint `key`, as an address in `namespace` requests it.
-fn find_waypoint<'a>(index: &'a Index, key: ObjectKey, namespace: &Name, traffic: TrafficType) -> Waypoint<'a> {
+fn find_waypoint<'a>(index: &'a Index, key: &ObjectKey, namespace: &Name, traffic: TrafficType) -> Waypoint<'a> {
     let with_state = |state| Waypoint { key: key.clone(), state };
-    let gateway = index.gateway(&key);
-    if let Some(reason) = gateway.and_then(|_| find_refusal(index, &key, None, namespace, traffic)) {
+    let gateway = index.gateway(key);
+    if let Some(reason) = gateway.and_then(|_| find_refusal(index, key, None, namespace, traffic)) {
         return with_state(WaypointState::Ignored(reason));
     }
-    let pods: SmallVec<[_; 2]> = index.pods_in(&key.namespace).filter(|pod| is_pod_of(pod, &key)).collect();
+    let pods: SmallVec<[_; 2]> = index.pods_in(&key.namespace).filter(|pod| is_pod_of(pod, key)).collect();
     let is_ready = |pod: &&Arc<Pod>| pod.ready && !pod.gone && !pod.ips.is_empty();
     let ready: SmallVec<[_; 2]> = pods.iter().copied().filter(is_ready).collect();
     let example = ready.first().or(pods.first()).map(|pod| &***pod);
-    if let Some(reason) = find_refusal(index, &key, example, namespace, traffic) {
+    if let Some(reason) = find_refusal(index, key, example, namespace, traffic) {
         return with_state(WaypointState::Ignored(reason));
     }
     // istiod writes the address when the waypoint gets its first pod, and keeps it (`reportGatewayStatus`). The pod of
@@ -157,7 +157,7 @@ fn find_waypoint<'a>(index: &'a Index, key: ObjectKey, namespace: &Name, traffic
     if !ready.is_empty() {
         return with_state(WaypointState::Ready(ready));
     }
-    let services = index.services_named(&index.domain().service_host(&key));
+    let services = index.services_named(&index.domain().service_host(key));
     let service = services.iter().find(|service| service.selector.get(GATEWAY_NAME) == Some(&key.name));
     let slices = service.into_iter().flat_map(|service| index.endpoint_slices(&service.key));
     let mut ready_endpoints = slices.flat_map(|slice| &slice.endpoints).filter(|endpoint| endpoint.ready);

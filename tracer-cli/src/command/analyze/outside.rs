@@ -7,13 +7,12 @@ use super::deploy::{PLAIN_CLIENT, assumed_client};
 use super::report::AnalysisReport;
 use crate::command::facts::NOW;
 use serde_json::Value;
-use tracer_istio::assumed::{API_SERVER_ADDRESS, AssumedAddresses};
+use tracer_istio::assumed::{API_SERVER_ADDRESS, ASSUMED_NODES, AssumedAddresses};
 use tracer_istio::mesh::facts::{Enrolment, ObjectKey, Transport};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::mesh::registry::RegistryPort;
 use tracer_istio::net::Endpoint;
 use tracer_istio::walk::outcome::CallSource;
-use tracer_objects::derive::ASSUMED_NODES;
 
 pub(super) fn find_calls(chart: &Chart<'_>, index: &Index, report: &mut AnalysisReport) -> Vec<ImpliedCall> {
     let mut calls = Vec::new();

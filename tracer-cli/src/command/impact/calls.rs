@@ -95,7 +95,9 @@ pub fn impact_on_calls<R: Read>(
     let calls: Vec<&TrackedCall> = lines.iter().flatten().flat_map(|question| &question.calls).collect();
     let migration = change.review(&mut index, &calls, &ClusterFlags::default(), NOW)?;
     let losses = migration.map(|own| own.losses).unwrap_or_default();
-    losses.iter().for_each(|loss| warn!("{}", loss.says));
+    for loss in &losses {
+        warn!("{}", loss.says);
+    }
     let (mut review, mut changed) = ChangeReview::new(&mut index, manifests, NOW)?;
     if can_change_listeners(manifests) {
         let scope = NameScope { directory: PodDirectory::default(), ..scope };

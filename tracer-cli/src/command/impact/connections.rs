@@ -17,6 +17,7 @@ use tracer_api::{
     Shedding,
 };
 use tracer_engine::record::{Reporter, VerdictScope};
+use tracer_istio::assumed::ASSUMED_NODES;
 use tracer_istio::gap::GapKind;
 use tracer_istio::impact::{DistinctConnection, Peer};
 use tracer_istio::mesh::facts::{Enrolment, Kind};
@@ -24,7 +25,6 @@ use tracer_istio::mesh::index::Index;
 use tracer_istio::net::{Ktime, Name};
 use tracer_istio::verdict::{Class, Security};
 use tracer_kube::fleet::FleetMember;
-use tracer_objects::derive::ASSUMED_NODES;
 use tracer_program::exit::CommandError;
 use tracer_recording::inventory::file::{InventoryReader, read_joined_file};
 use tracer_recording::inventory::{ConnectionStats, Inventory, SharedInventory};

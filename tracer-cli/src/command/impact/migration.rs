@@ -100,7 +100,7 @@ fn find_missing_agent(index: &Index, namespace: &Name) -> Option<ChangeGap> {
     let agents = pods.flat_map(|pod| [NodeAgent::Ztunnel, NodeAgent::Cni].map(|agent| (agent, &pod.node)));
     let lacking = agents.filter(|(agent, node)| !matches!(index.find_agent(*agent, node), AgentState::Ready(_)));
     let (agent, node) = lacking.min_by_key(|(_, node)| *node)?;
-    let state = agent.describe(index, node).unwrap_or_else(|| format!("No {agent} is among the facts."));
+    let state = agent.describe(index, node).unwrap_or_else(|| format!("No {agent} of node {node} is among the facts."));
     let text = format!("the answer assumes that ambient mode runs on each node. {}", state.trim_end_matches('.'));
     Some(ChangeGap { text, kind: GapKind::Facts, scope: GapScope::Marked })
 }

@@ -67,7 +67,9 @@ pub(crate) fn has_http_rule(
         for AuthorizationRule { from, to, when } in &mut rules {
             when.retain(|own| is_supported_in_when(&own.attribute));
             for items in [from, to] {
-                items.iter_mut().for_each(|item| item.retain(|own| is_supported(&own.attribute)));
+                for item in &mut *items {
+                    item.retain(|own| is_supported(&own.attribute));
+                }
                 if items.iter().any(Vec::is_empty) {
                     items.clear();
                 }

@@ -196,6 +196,7 @@ impl Index {
         match pods.max_by_key(|pod| (pod.ready, &pod.key)) {
             _ if node.is_empty() => return AgentState::Unknown,
             Some(pod) => return if pod.ready { AgentState::Ready(pod) } else { AgentState::Unready(pod) },
+            None if crate::assumed::ASSUMED_NODES.contains(&node) => return AgentState::Unknown,
             None if self.own_node().is_some_and(|own| own == node) => return AgentState::Absent,
             None => {}
         }
