@@ -147,6 +147,28 @@
   expect: ambient-policy-denied/gateway-skips-waypoint
   written_by: gateway
 
+# The gateway forwards the waypoint's 503.
+- name: ingress-through-waypoint
+  gateway: {named_for: [client, gateway]}
+  objects:
+  - {kind: AuthorizationPolicy, spec: *only-client}
+  - {kind: VirtualService, spec: {http: [{route: [{destination: {host: server, port: {number: 7481}}}]}]}}
+  steps: [kubectl label service server istio.io/ingress-use-waypoint=true, waypoint server, call -host=@HOST@ -fresh 5x/]
+  reproduced: " 503 "
+  expect: ambient-policy-denied/peer-is-waypoint
+  written_by: waypoint
+
+# The gateway marks the waypoint's own answer as forwarded.
+- name: waypoint-answers-ingress
+  gateway: {named_for: [client, gateway]}
+  objects:
+  - {kind: VirtualService, spec: {http: [{route: [{destination: {host: server, port: {number: 7481}}}]}]}}
+  - {kind: VirtualService, name: inside, spec: {hosts: [server], gateways: [mesh], exportTo: ["*"], http: [{directResponse: {status: 410}}]}}
+  steps: [kubectl label service server istio.io/ingress-use-waypoint=true, waypoint server, call -host=@HOST@ -fresh 5x/]
+  reproduced: " 410 "
+  expect: answered-by-route
+  written_by: waypoint
+
 # The policy admits the application's port, but the wire has port 15008. The lab has no network plugin that enforces
 # policies, so a rule in the pod drops what the policy denies.
 - name: tunnel-port-closed

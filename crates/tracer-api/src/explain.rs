@@ -9,7 +9,7 @@ use crate::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::net::{IpAddr, Ipv4Addr};
-use tracer_engine::record::{FlowRecord, Party};
+use tracer_engine::record::{Attribution, DataplaneMode, FlowRecord, Party};
 use tracer_istio::explain::{self, Explanation};
 use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::ObjectKey;
@@ -229,7 +229,13 @@ impl ExplainAnswer {
         let Verdict { class, reason, causes: _, kernel: _, security, basis, candidates } = verdict;
         let causes: Vec<Code> = verdict.cause_codes().map(|cause| Code::Owned(cause.to_owned())).collect();
         let candidate_paths = if candidates.is_empty() { &[] } else { &outcomes[..] };
-        let only = outcomes.first().filter(|_| candidate_paths.is_empty()).map(CandidatePath::from);
+        let has_ztunnel = matches!(&from.identity, Attribution::Pod(pod) if pod.mesh == DataplaneMode::Ambient);
+        let to_path = |outcome| {
+            let path = CandidatePath::from(outcome);
+            // ztunnel has no response flags.
+            CandidatePath { reply: path.reply.filter(|_| !has_ztunnel || path.hop.is_some()), ..path }
+        };
+        let only = outcomes.first().filter(|_| candidate_paths.is_empty()).map(to_path);
         let (hop, gateways, reply) = only.map(|only| (only.hop, only.gateways, only.reply)).unwrap_or_default();
         Self {
             version: Code::Borrowed(VERSION),
@@ -249,7 +255,7 @@ impl ExplainAnswer {
             hop,
             gateways,
             reply: reply.filter(|_| *basis == Basis::Predicted),
-            candidates: candidate_paths.iter().map(CandidatePath::from).collect(),
+            candidates: candidate_paths.iter().map(to_path).collect(),
             steps: steps.iter().map(Step::from).collect(),
             evidence: Vec::new(),
             caveats: Vec::new(),

@@ -68,7 +68,8 @@ pub(crate) fn possible_writers(head: HttpResponse, proxies: &[Proxy], hidden: Hi
     let behind = proxies.get(1).filter(|second| second.can_write(head)).map(|second| second.component);
     // An application can send Envoy's phrases too, so a phrase counts only if a proxy on the path can write it.
     let is_by_envoy = behind.is_some() || nearest.is_some() && first.can_write(head);
-    let application = !(is_by_envoy && head.body.is_some_and(ResponseBody::is_only_of_envoy));
+    let is_prescribed_behind = proxies.get(1).is_some_and(|second| second.prescribed == Prescribed::Always);
+    let application = !(is_prescribed_behind || is_by_envoy && head.body.is_some_and(ResponseBody::is_only_of_envoy));
     Writers { nearest, behind, application, marks }
 }
 
@@ -234,6 +235,7 @@ mod tests {
             ("a body that was not read", &[own, far], SHOWN, 503, BOTH, UNREAD, &[Far, App]),
             ("the application does not listen", &[own, far], SHOWN, 503, BOTH, REFUSED, &[Far]),
             ("the same behind a waypoint", &[waypoint, far], SHOWN, 503, BOTH, REFUSED, &[Far]),
+            ("the routes of a waypoint behind it", &[own, Proxy { component: Waypoint, ..always }], SHOWN, 404, BOTH, EMPTY, &[Waypoint]),
             ("an imitation without a second Envoy", &[own], SHOWN, 503, BOTH, REFUSED, &[App]),
             ("an imitation of a router", &[waypoint, far], SHOWN, 503, BOTH, NO_ENDPOINT, &[App]),
             ("a gateway without endpoints", &[own, gateway], SHOWN, 503, BOTH, NO_ENDPOINT, &[Far]),

@@ -81,6 +81,8 @@ func startHTTP(suffix string) queue {
 		if delay, err := time.ParseDuration(r.Header.Get(delayHeader)); err == nil {
 			time.Sleep(delay)
 		}
+		// A waypoint would keep this connection for the next case, whose policies ztunnel may not apply to it.
+		w.Header().Set("connection", "close")
 		w.Header().Set(signatureHeader, fmt.Sprintf("%s %s%s", os.Getenv("POD"), r.Proto, suffix))
 		if r.Header.Get("content-type") == grpcContent {
 			w.Header().Set("content-type", grpcContent)

@@ -152,6 +152,12 @@ fn only_a_real_node_can_lack_its_ztunnel() {
 }
 
 #[test]
+fn ztunnel_logs_no_flag_of_envoy() {
+    let answer = explain(&(shop(AMBIENT) + &service("none", "10.96.0.2")), "cart", "--to http://none.shop/");
+    assert_eq!((&answer["reason"], &answer["reply"]), (&"no-healthy-upstream".into(), &Value::Null));
+}
+
+#[test]
 fn a_users_pod_is_no_ztunnel() {
     let lookalike = TestPod { is_ready: false, ..TestPod::new("ztunnel", 1, "") }.write();
     assert_eq!(verdict(&explain(&(shop_with(AMBIENT, [CAPTURED; 2]) + &lookalike), "cart", TO_WEB)), "ambient-hbone");

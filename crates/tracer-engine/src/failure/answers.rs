@@ -10,12 +10,12 @@ use crate::flow::SocketRole;
 use crate::record::LegKind;
 use crate::replies::{self, Feature, Features, Inquiry, LocalReply, Naming};
 use crate::socket::HttpResponse;
-use crate::writer::{Marks, Proxy, possible_writers};
+use crate::writer::{Marks, Prescribed, Proxy, possible_writers};
 use std::time::Duration;
 use tracer_istio::limits::{self, Setting};
 use tracer_istio::mesh::facts::Enrolment;
 use tracer_istio::proxy_headers::HiddenHeaders;
-use tracer_istio::verdict::{Cause, Reason};
+use tracer_istio::verdict::{Cause, Class, Reason};
 use tracer_istio::walk::outcome::{Component, Outcome};
 
 /// Explains a response. Returns `None` for an application's own 4xx.
@@ -104,8 +104,16 @@ fn find_proxies(case: &Case<'_>, head: HttpResponse) -> Vec<Proxy> {
     let any = |test: fn(&Outcome) -> bool| case.outcomes.iter().any(test);
     let mut proxies = Vec::new();
     if case.is_at_gateway {
-        let on_route = Proxy::on_route(Component::SourceProxy, case.outcomes.iter(), head);
+        let mut on_route = Proxy::on_route(Component::SourceProxy, case.outcomes.iter(), head);
+        let has_waypoint = any(|own| own.path.by_waypoint && own.reason.class() == Class::Rejected)
+            || any(|own| own.path.by_waypoint) && !any(|own| own.path.reaches_envoy());
+        let waypoint =
+            has_waypoint.then_some(Proxy { component: Component::Waypoint, features: Features::ALL, ..on_route });
+        if has_waypoint && !any(|own| !own.path.by_waypoint) {
+            on_route.prescribed = Prescribed::Never;
+        }
         proxies.push(Proxy { features: Features::ALL, ..on_route });
+        proxies.extend(waypoint);
         // A gateway with unknown routes can have any Envoy behind it.
         if case.outcomes.is_empty() {
             return vec![proxies[0], Proxy::at(Component::DestinationProxy).without([Feature::Routes])];

@@ -25,6 +25,8 @@ pub(super) struct Disguises {
     hides_server: bool,
     /// Whether some proxy asks an external authorization service.
     has_provider: bool,
+    /// Whether the mesh has a waypoint, whose own answers a gateway marks as forwarded.
+    has_waypoint: bool,
 }
 
 impl Disguises {
@@ -33,6 +35,7 @@ impl Disguises {
             Fact::Pod(pod) => self.hides_server |= pod.template.proxy.hides_server == Some(true),
             Fact::MeshConfig(own) => self.hides_server |= own.config.limits.proxy.hides_server == Some(true),
             Fact::AuthorizationPolicy(policy) => self.has_provider |= describe_provider(policy).is_some(),
+            Fact::Gateway(gateway) => self.has_waypoint |= gateway.listeners.iter().any(|own| own.protocol == "HBONE"),
             _ => {}
         }
     }
@@ -43,7 +46,8 @@ impl Disguises {
         head.status >= 500
             || may_be_envoy && head.upstream_service_time == Some(false)
             || head.body.is_some_and(ResponseBody::is_phrase)
-            || is_at_client && self.may_be_relayed(head.status)
+            || is_at_client
+                && (self.may_be_relayed(head.status) || self.has_waypoint && may_be_envoy && head.status >= 400)
     }
 
     pub(super) fn may_be_relayed(self, status: u16) -> bool {

@@ -14,7 +14,7 @@ fn find_faults(placement: &str, tapes: &[&str], has_tapes: fn(&Scenario, &Path) 
     let scenarios = read_scenarios(placement.starts_with("ambient"), &[]).unwrap_or_else(|error| panic!("{error:#}"));
     let recorded: Vec<_> = scenarios.iter().filter(|own| has_tapes(own, &data.join(&own.name))).collect();
     assert!(
-        recorded.len() >= if placement.starts_with("ambient") { 23 } else { 39 },
+        recorded.len() >= if placement.starts_with("ambient") { 25 } else { 39 },
         "only {} scenarios have tapes",
         recorded.len()
     );

@@ -3,7 +3,7 @@
 //! A gateway treats a request as a client's sidecar does. So the usual rules judge a second case, in which the gateway
 //! is the client's proxy, and its connections to the backends are the upstream legs.
 
-use super::{End, GatewayCall, Passage, Progress, list_distinct, passage_of};
+use super::{End, GatewayCall, Passage, Progress, list_distinct, passage_of, steps_from_gateway};
 use crate::failure::answers::{self, matching_timeout};
 use crate::failure::case::{Case, SLACK};
 use crate::failure::clues::ClueKind;
@@ -63,7 +63,7 @@ pub(in crate::failure) fn blame_connection(case: &Case<'_>, gateway: &GatewayCal
 
 /// Returns whether this answer is possible on a route.
 fn can_answer(outcome: &Outcome, head: HttpResponse) -> bool {
-    if outcome.gateways.iter().all(|passage| passage.hop.is_some()) {
+    if outcome.gateways.iter().all(|passage| passage.hop.is_some()) && !ends_at_waypoint(outcome) {
         return true;
     }
     let phrase = replies::find_phrase(outcome.reason, outcome.causes.first().copied());
@@ -74,6 +74,10 @@ fn can_answer(outcome: &Outcome, head: HttpResponse) -> bool {
     let is_unread = head.body.is_none() && head.empty_body != Some(true);
     outcome.path.proxy_answers == Some(head.status)
         && (is_unread || head.body.filter(|body| body.is_phrase()) == phrase)
+}
+
+fn ends_at_waypoint(outcome: &Outcome) -> bool {
+    outcome.path.ends_at_waypoint() && outcome.path.proxy_answers.is_some()
 }
 
 /// Returns the part of an outcome that begins at the gateway.
@@ -87,8 +91,12 @@ fn as_own_call(outcome: &Outcome) -> Outcome {
     let path = ExpectedPath {
         captured: true,
         http_chain: passage.reads_http,
-        by_waypoint: false,
-        proxy_answers: outcome.path.proxy_answers.filter(|_| passage.hop.is_none()),
+        by_waypoint: outcome.gateways.len() == 1
+            && steps_from_gateway(outcome).iter().any(|own| own.at == Component::Waypoint),
+        proxy_answers: outcome
+            .path
+            .proxy_answers
+            .filter(|_| passage.hop.is_none() || outcome.gateways.len() == 1 && ends_at_waypoint(outcome)),
         hop: passage.hop.clone(),
         arrival: outcome.path.arrival.filter(|_| passage.hop.is_some()),
         ..outcome.path
@@ -190,6 +198,7 @@ fn describe_end(gateway: &GatewayCall, routes: &[&Outcome], finding: &Finding, h
     let writer = match finding.written_by {
         Some(Component::Gateway) => "the gateway",
         Some(Component::Application) => "the application",
+        Some(Component::Waypoint) => "the waypoint",
         Some(_) => "the backend's proxy",
         None => "the gateway or its backend",
     };
