@@ -75,7 +75,8 @@ fn check_tunnelled_calls_at_destination(run: &MeshRun) {
         let is_visible =
             call.truth.reason == "ambient-hbone" || is_refused_in_tunnel(record) || call.id == "amb-denied-new-tunnel";
         if is_visible && !is_own_pod {
-            let verdict = format!("{}: {} {} None mutual-tls", call.from, call.truth.class, call.truth.reason);
+            let cause = call.truth.causes.first();
+            let verdict = format!("{}: {} {} {cause:?} mutual-tls", call.from, call.truth.class, call.truth.reason);
             *expected.entry(verdict).or_default() += 1;
         }
     }

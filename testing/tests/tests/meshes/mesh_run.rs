@@ -258,7 +258,13 @@ pub(crate) fn wait_until_closed(mesh: &Mesh, results: &[CallResult]) {
 }
 
 fn usual_calls(mesh: &Mesh) -> Vec<Call> {
-    mesh.calls().to_vec()
+    // A node's cgroup gets the programs on packets at its first connection (`docs/kernel.md#hooks`), whose security
+    // the node alone therefore may not know. So an extra call is that first one.
+    let mut first = mesh.calls().iter().find(|call| matches!(call.from, CallOrigin::Node(_))).cloned();
+    if let Some(call) = &mut first {
+        (call.id, call.truth.security) = (format!("{}-first", call.id), None);
+    }
+    first.into_iter().chain(mesh.calls().iter().cloned()).collect()
 }
 
 /// Returns whether the record shows that the application refused a call that had come through a tunnel.
