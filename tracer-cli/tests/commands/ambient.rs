@@ -187,7 +187,8 @@ fn the_gateway_decides_whether_a_waypoint_is_used() {
 
 #[test]
 fn a_call_to_the_pod_bypasses_the_waypoint_of_its_service() {
-    let facts = shop(WITH_WAYPOINT) + &waypoint();
+    let without_policies = service("web", "10.96.0.2").replace("name: web", "name: any");
+    let facts = shop(WITH_WAYPOINT) + &waypoint() + &without_policies;
     let ask = |facts: &str| {
         run(facts, "explain --facts facts --from shop/cart --to http://10.1.0.12:8080/ --fail-on rejected")
     };

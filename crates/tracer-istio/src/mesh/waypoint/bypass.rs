@@ -70,7 +70,11 @@ impl<'a> Bypass<'a> {
     fn by_pod_address(index: &'a Index, pod: &'a Pod, port: u16) -> Option<Self> {
         let services = index.services_with_endpoint(*pod.ips.first()?).filter(|(.., target)| *target == port);
         let found = services.filter_map(|(service, ..)| Some((find_service_waypoint(index, service)?, &**service)));
-        let (waypoint, service) = found.min_by_key(|(_, service)| &service.key)?;
+        let (waypoint, service) = found.min_by_key(|(waypoint, service)| {
+            let (policies, tokens) =
+                find_attached(index, index.mesh_config_of(pod), Some(&waypoint.key), Some(service));
+            (policies.is_empty() && tokens.is_empty(), &service.key)
+        })?;
         let reason =
             if let WaypointState::Ignored(reason) = waypoint.state { reason } else { BypassReason::PodAddress };
         Some(Self { waypoint: Some(waypoint), reason, service: Some(service), pod })
