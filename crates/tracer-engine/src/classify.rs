@@ -181,6 +181,10 @@ impl Classifier {
     /// Decides whether an unused tunnel gets a record ([`FlowView::is_unused_tunnel`]). The tunnel is reported as a
     /// denied call if it is still unused at the deadline and a policy denies its client on at least one port.
     fn classify_unused_tunnel(&mut self, index: &Index, flow: &FlowView<'_>, now: Ktime) -> Decision {
+        // The client is on this node, so this is a part of a flow that was left out.
+        if flow.root.server.as_ref().is_some_and(|server| flow.may_lack_sockets_of(server.socket.remote.ip)) {
+            return Decision::NotAFlow;
+        }
         let deadline = flow.root.started_at() + self.config.verdict_deadline;
         if now < deadline {
             return Decision::Wait(Some(deadline));
@@ -419,7 +423,7 @@ fn reporter(index: &Index, flow: &FlowView<'_>, attached: Ktime) -> Option<Repor
             SocketRole::Proxy if flow.root.ambiguous || flow.is_proxy_internal || client.adopted => None,
             // Without the accepted connection, a proxy's own one looks like an application that imitates the proxy.
             SocketRole::Proxy if flow.may_lack_parent() => None,
-            SocketRole::App if client.lookalike == Some(ProxyLookalike::ZtunnelMark) && flow.may_lack_sockets() => None,
+            SocketRole::App if client.lookalike == Some(ProxyLookalike::ZtunnelMark) && flow.may_lack_parent() => None,
             SocketRole::App if is_tunnel_of_waypoint(index, client) => None,
             SocketRole::App | SocketRole::Proxy => Some(Reporter::Source),
             SocketRole::Local if flow.is_from_tunnel => Some(Reporter::Destination),

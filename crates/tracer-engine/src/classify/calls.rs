@@ -184,7 +184,7 @@ fn is_accepted_directly(index: &Index, flow: &FlowView<'_>, as_of: Ktime) -> boo
 }
 
 fn is_seen_whole(flow: &FlowView<'_>) -> bool {
-    flow.events_lost == 0 && !flow.is_adopted() && !flow.may_lack_sockets()
+    flow.events_lost == 0 && !flow.is_adopted() && !flow.may_lack_parent()
 }
 
 /// Returns the client's address, and the address and port at which its connection arrived. The port may be unknown.
