@@ -252,6 +252,19 @@ fn the_waypoint_gets_its_policy_before_the_pods_admit_it() {
 }
 
 #[test]
+fn the_pods_stay_closed_if_the_waypoints_policy_is_refused() {
+    let answer = explain(&(shop(AMBIENT) + &only_get()), "cart", TO_WEB);
+    let commands: Vec<_> = answer["commands"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
+    for is_refused in [false, true] {
+        let kubectl = format!("kubectl() {{ case $1 in get) ! {is_refused};; create) cat;; *) echo \"$*\";; esac; }}");
+        let mut shell = std::process::Command::new("sh");
+        let output = shell.args(["-c", &format!("{kubectl}\n{}", commands.join("\n"))]).output().unwrap();
+        let sent = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(["sa/waypoint", "use-waypoint"].map(|step| sent.contains(step)), [!is_refused; 2], "{sent}");
+    }
+}
+
+#[test]
 fn there_is_no_patch_if_the_waypoint_would_admit_more() {
     let by_address = at_pods("{from: [{source: {notIpBlocks: [10.9.0.0/16]}}], to: [{operation: {methods: [GET]}}]}");
     let for_all = waypoint_gateway("istio.io/waypoint-for: all", "", ADDRESS) + &waypoint_pod(true);

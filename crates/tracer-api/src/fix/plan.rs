@@ -106,7 +106,14 @@ impl Plan {
             FixStep::Create(object) => {
                 // No line of a YAML mapping is a bare word.
                 let yaml = super::manifest::to_yaml(object.clone().into()).unwrap_or_default();
-                format!("{rollouts}kubectl{flags} create -f - <<'EOF'\n{yaml}EOF")
+                let command = format!("{rollouts}kubectl{flags} create -f - <<'EOF'\n{yaml}EOF");
+                // Without this policy, the later changes would let every client in through the waypoint.
+                if let Some(policy) = find_attached_policy(object) {
+                    let exists =
+                        format!("kubectl{flags} get authorizationpolicies.security.istio.io {}", name(&policy));
+                    rollouts.extend([&exists, " && "]);
+                }
+                command
             }
             FixStep::Patch { kind, object, method, patch } => {
                 let patch = super::manifest::sort_fields(patch.clone()).to_string();
@@ -157,6 +164,15 @@ impl Plan {
     pub(crate) fn is_untyped(&self) -> bool {
         self.0.is_empty() || self.0.iter().any(|step| matches!(step, FixStep::Shell { .. }))
     }
+}
+
+/// Returns the name of the object, if it is an AuthorizationPolicy with `targetRefs`.
+fn find_attached_policy(object: &Map<String, Value>) -> Option<ObjectRef> {
+    object
+        .get("spec")?
+        .get("targetRefs")
+        .filter(|_| object.get("kind").is_some_and(|kind| kind == "AuthorizationPolicy"))?;
+    ObjectRef::deserialize(object.get("metadata")?).ok()
 }
 
 impl<'de> Deserialize<'de> for Plan {
