@@ -41,6 +41,7 @@ pub(crate) enum Part {
     GrpcPeers,
     CargoDeny,
     CargoFuzz,
+    Nextest,
     /// etcd, kube-apiserver and kubectl.
     KubernetesApi,
     /// All programs of Kubernetes, including those of a node.
@@ -81,13 +82,14 @@ pub(crate) enum Part {
 
 impl Part {
     /// The parts that `cargo xtask setup` installs.
-    pub(crate) const ALL: [Part; 19] = [
+    pub(crate) const ALL: [Part; 20] = [
         Part::MeshPrograms,
         Part::RustSrc,
         Part::BpfLinker,
         Part::Envoy,
         Part::CargoDeny,
         Part::CargoFuzz,
+        Part::Nextest,
         Part::KubernetesNode,
         Part::NodePrograms,
         Part::IstioCrds,
@@ -138,6 +140,7 @@ impl Part {
             Part::Nginx => prebuilt::missing_nginx(workspace),
             Part::Musl => prebuilt::missing_musl(workspace),
             Part::Apps => apps::missing(workspace),
+            Part::Nextest => conda_programs::missing(workspace, &conda_programs::NEXTEST),
             Part::Helm => conda_programs::missing(workspace, &conda_programs::HELM),
             Part::Actionlint => conda_programs::missing(workspace, &conda_programs::ACTIONLINT),
             Part::ReleasePrograms => conda_programs::missing(workspace, &conda_programs::RELEASE_PROGRAMS),
@@ -168,6 +171,7 @@ impl Part {
             Part::Nginx => prebuilt::install_nginx(workspace),
             Part::Musl => prebuilt::install_musl(workspace),
             Part::Apps => apps::install(workspace),
+            Part::Nextest => conda_programs::install(workspace, &conda_programs::NEXTEST),
             Part::Helm => conda_programs::install(workspace, &conda_programs::HELM),
             Part::Actionlint => conda_programs::install(workspace, &conda_programs::ACTIONLINT),
             Part::ReleasePrograms => conda_programs::install(workspace, &conda_programs::RELEASE_PROGRAMS),

@@ -1,4 +1,4 @@
-//! Standalone programs from conda-forge: Helm, actionlint, and the programs that publish a release.
+//! Standalone programs from conda-forge: Helm, actionlint, nextest, and the programs that publish a release.
 
 use std::fs;
 
@@ -31,6 +31,15 @@ pub(super) const ACTIONLINT: [CondaProgram; 1] = [CondaProgram {
     package: Download {
         url: "https://conda.anaconda.org/conda-forge/linux-64/actionlint-1.7.12-h8bc977c_0.conda",
         sha256: "1fff5ee0d83045ef90104ca83f52b4c44feb4ab2036fc7903fe9733f50721209",
+    },
+}];
+
+pub(super) const NEXTEST: [CondaProgram; 1] = [CondaProgram {
+    name: "cargo-nextest",
+    purpose: "which runs the tests",
+    package: Download {
+        url: "https://conda.anaconda.org/conda-forge/linux-64/cargo-nextest-0.9.132-hb17b654_0.conda",
+        sha256: "a77214b86490ccf69d3f3fe90cdd25fb537d9b55a717b9ba86cc1b7ade0e45a1",
     },
 }];
 
