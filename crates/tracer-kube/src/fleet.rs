@@ -3,9 +3,10 @@
 //! The API server carries the data, so no daemon has to open a port.
 
 use super::watch::{ApiError, ApiTarget, ConnectError, create_client};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{NodeAffinity, Pod};
 use kube::Client;
-use kube::api::{Api, AttachParams, AttachedProcess, ListParams};
+use kube::api::{Api, ApiResource, AttachParams, AttachedProcess, ListParams, Object};
+use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
@@ -21,6 +22,27 @@ const MAX_ERROR_BYTES: u64 = 1024;
 /// nodes `why` asks first, so small limits are enough.
 const MAX_HINT_PODS: u32 = 1000;
 const HINT_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// The fields of a pod that show its node and its state. The decoder of a whole [`Pod`] is a megabyte of code.
+type PlacedPod = Object<PodPlacement, PodPhase>;
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PodPlacement {
+    node_name: Option<String>,
+    affinity: Option<PodAffinities>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PodAffinities {
+    node_affinity: Option<NodeAffinity>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+struct PodPhase {
+    phase: Option<String>,
+}
 
 /// The daemons of all nodes.
 pub struct Fleet {
@@ -75,19 +97,23 @@ impl Fleet {
         Ok(Self { pods: Api::namespaced(client.clone(), &namespace), client, namespace })
     }
 
+    fn pods_in(&self, namespace: &str) -> Api<PlacedPod> {
+        Api::namespaced_with(self.client.clone(), namespace, &ApiResource::erase::<Pod>(&()))
+    }
+
     /// Finds the pods in `namespace` whose names begin with `prefix`, and returns their nodes. Returns no nodes if the
     /// API server is slow, or does not allow the user to list these pods.
     pub async fn find_nodes(&self, namespace: &str, prefix: &str) -> BTreeSet<String> {
-        let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
+        let pods = self.pods_in(namespace);
         let listed = tokio::time::timeout(HINT_TIMEOUT, pods.list(&ListParams::default().limit(MAX_HINT_PODS))).await;
         let Ok(Ok(pods)) = listed else { return BTreeSet::new() };
-        let has_prefix = |pod: &Pod| pod.metadata.name.as_ref().is_some_and(|name| name.starts_with(prefix));
-        pods.into_iter().filter(has_prefix).filter_map(|pod| pod.spec?.node_name).collect()
+        let has_prefix = |pod: &PlacedPod| pod.metadata.name.as_ref().is_some_and(|name| name.starts_with(prefix));
+        pods.into_iter().filter(has_prefix).filter_map(|pod| pod.spec.node_name).collect()
     }
 
     /// Returns the daemon of each node, sorted by node. Fails if no daemon is running.
     pub async fn members(&self) -> Result<Vec<FleetMember>, FleetError> {
-        let pods = self.pods.list(&ListParams::default().labels(DAEMONS)).await;
+        let pods = self.pods_in(&self.namespace).list(&ListParams::default().labels(DAEMONS)).await;
         let pods = pods.map_err(|error| {
             let why = ApiError::from(error).why;
             FleetError::List { namespace: self.namespace.clone(), why }
@@ -128,17 +154,17 @@ impl ExecProcess {
 }
 
 /// Returns one member for each node. If a node has several pods, a running pod is preferred.
-fn select_members(pods: Vec<Pod>) -> Vec<FleetMember> {
+fn select_members(pods: Vec<PlacedPod>) -> Vec<FleetMember> {
     let mut members: Vec<FleetMember> = pods.into_iter().filter_map(member_of).collect();
     members.sort_by(|a, b| (&a.node, &a.not_running, &a.pod).cmp(&(&b.node, &b.not_running, &b.pod)));
     members.dedup_by(|later, first| later.node == first.node);
     members
 }
 
-fn member_of(pod: Pod) -> Option<FleetMember> {
+fn member_of(pod: PlacedPod) -> Option<FleetMember> {
     let phase = pod.status.and_then(|status| status.phase).unwrap_or_default();
     let state = if pod.metadata.deletion_timestamp.is_some() { "Terminating".to_owned() } else { phase };
-    let spec = pod.spec?;
+    let spec = pod.spec;
     // A pod has no `nodeName` until it is scheduled. But the DaemonSet's controller also writes the name of the node
     // into the pod's node affinity.
     let wanted_node = || {
@@ -159,7 +185,7 @@ mod tests {
     fn each_node_has_one_member_also_without_a_running_daemon() {
         let pod = |name: &str, phase: &str, spec: Value| {
             let pod = json!({ "metadata": { "name": name }, "status": { "phase": phase }, "spec": spec });
-            serde_json::from_value::<Pod>(pod).expect("a pod")
+            serde_json::from_value::<PlacedPod>(pod).expect("a pod")
         };
         let on = |node: &str| json!({ "nodeName": node, "containers": [] });
         let fields = json!([{ "key": "metadata.name", "operator": "In", "values": ["n3"] }]);

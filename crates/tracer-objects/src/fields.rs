@@ -12,6 +12,7 @@ pub use audit::{UnsimulatedRow, find_missing_rows, list_unsimulated_rows};
 pub use search::FieldMark;
 pub(crate) use search::digest;
 
+use crate::any_format::with_any_format;
 use search::FieldSearch;
 use table::{FieldEffect, FieldRow, TABLE};
 use tracer_istio::mesh::facts::{FieldScope, UnsimulatedField};
@@ -21,7 +22,7 @@ pub(crate) fn mark_spec<'de>(kind: &'static str, object: impl serde::Deserialize
     if !has_rows(kind) {
         return Vec::new();
     }
-    FieldSearch::in_spec(kind, &mut <dyn erased_serde::Deserializer<'_>>::erase(object)).marks
+    with_any_format(object, |object| FieldSearch::in_spec(kind, object)).marks
 }
 
 /// Returns the marks for the settings in a ConfigMap.

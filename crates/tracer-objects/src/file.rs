@@ -399,8 +399,7 @@ fn decode_created(kind: ObjectKind, json: &str) -> Option<Object> {
     if kind.is_of_control_plane() || kind == ObjectKind::Gateway {
         return None;
     }
-    let read = || serde_json::Deserializer::from_str(json);
-    let object = kind.decode_twice(&mut read(), &mut read()).ok()?;
+    let object = kind.decode_json(json).ok()?;
     let metadata = object.metadata();
     let is_created = match &object {
         Object::Pod(pod) if !pod.status.phase.is_empty() => true,

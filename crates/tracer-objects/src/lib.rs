@@ -9,6 +9,7 @@ pub mod derive;
 pub mod fields;
 pub mod object;
 
+mod any_format;
 mod config_text;
 mod file;
 mod installation;

@@ -5,6 +5,7 @@
 //! row in `fields/table`.
 
 mod config_map;
+mod decode;
 mod environment;
 mod gateway;
 mod gateway_api;
@@ -29,24 +30,13 @@ pub use limits::*;
 pub use network_policy::*;
 pub use protobuf::{ProtobufList, ProtobufMessage, ResponseContent};
 
-use crate::fields;
-use serde::de::{DeserializeSeed, Error};
+pub(crate) use decode::TOO_LARGE;
+
+use serde::de::DeserializeSeed;
 use serde::{Deserialize, Deserializer, Serialize};
-use serde_json::Value;
-use std::borrow::Borrow;
 use std::fmt;
-use std::marker::PhantomData;
 use std::net::IpAddr;
-use tracer_istio::mesh::facts::{Kind, VirtualService as VirtualServiceFact};
-use tracer_text::{InputGuard, InputLimits};
-
-/// The maximum number of characters in a string of an object. The longest strings that we need are a pod's annotation
-/// `sidecar.istio.io/status` and the inline keys (`jwks`) of a RequestAuthentication.
-const MAX_TEXT: usize = 4096;
-
-/// The `field_kib` of a VirtualService that only gateways use. It fits the routes of the largest object that etcd stores.
-/// Only the nodes with a gateway keep such an object.
-const GATEWAY_ROUTES_KIB: usize = 16 << 10;
+use tracer_istio::mesh::facts::Kind;
 
 /// A change of the cluster, as files or an API server report it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -119,11 +109,19 @@ macro_rules! declare_kinds {
         }
 
         /// An object of any kind.
-        #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+        #[derive(Clone, PartialEq, Debug, Serialize)]
         #[serde(tag = "kind")]
         #[expect(clippy::large_enum_variant, reason = "an object lives only until it is lowered to facts")]
         pub enum Object {
             $($kind($kind),)+
+        }
+
+        /// The form of an [`Object`] in a tape or an inventory.
+        #[derive(Deserialize)]
+        #[serde(remote = "Object", tag = "kind")]
+        #[expect(clippy::large_enum_variant, reason = "only the decoder of this type is used")]
+        enum StoredObject {
+            $(#[serde(deserialize_with = "decode::read_stored_fields")] $kind($kind),)+
         }
 
         impl ObjectKind {
@@ -368,109 +366,7 @@ impl ObjectKind {
     pub fn is_namespaced(self) -> bool {
         self.schema().namespaced
     }
-
-    /// Decodes an object of this kind into its struct. Fields that the struct does not have are never stored.
-    ///
-    /// Parts that exceed the limits of the kind are skipped, and listed in `metadata.unread`. Fields that are unknown or
-    /// not simulated are listed in `metadata.unsimulated`.
-    pub fn decode(self, value: impl Borrow<Value>) -> Result<Object, serde_json::Error> {
-        self.decode_twice(value.borrow(), value.borrow())
-    }
-
-    /// Like [`Self::decode`], but for two readers of the same input. The second one finds the dropped fields.
-    pub fn decode_twice<'de, D: Deserializer<'de>>(self, first: D, second: D) -> Result<Object, D::Error> {
-        Ok(self.decode_struct(first)?.with_marks(second))
-    }
-
-    /// Decodes the fields of the struct. The result is complete only after [`Object::with_marks`].
-    pub(crate) fn decode_struct<'de, D: Deserializer<'de>>(self, from: D) -> Result<Object, D::Error> {
-        // A cluster has many pods, so their decoder must be fast. It is compiled separately for each format, such as
-        // JSON and protobuf. As a result, it is twice as fast as the type-erased decoder below.
-        if self == Self::Pod {
-            return self.decode_with(PhantomData::<Pod>, from);
-        }
-        // The decoders of the other kinds are compiled only once for all formats, which saves minutes in every build.
-        let mut any_format = <dyn erased_serde::Deserializer<'_>>::erase(from);
-        self.decode_any_format(&mut any_format).map_err(|error| D::Error::custom(summarize_error(&error.to_string())))
-    }
-
-    fn decode_any_format(self, from: &mut dyn erased_serde::Deserializer<'_>) -> Result<Object, erased_serde::Error> {
-        self.decode_with(self, from)
-    }
-
-    fn decode_with<'de, S, D>(self, seed: S, from: D) -> Result<Object, D::Error>
-    where
-        S: DeserializeSeed<'de, Value: Into<Object>>,
-        D: Deserializer<'de>,
-    {
-        let create_guard = |kib: usize| InputGuard::new(InputLimits { text: MAX_TEXT, field: kib << 10 });
-        let field_kib = self.schema().field_kib;
-        let guard = create_guard(if self == Self::VirtualService { GATEWAY_ROUTES_KIB } else { field_kib });
-        let mut object = guard.read(from, seed)?.into();
-        let mut truncated = Vec::new();
-        // Only the decoded object shows which limit it has.
-        if let Object::VirtualService(service) = &mut object
-            && guard.largest_field() > field_kib << 10
-            && !VirtualServiceFact::is_only_for_gateways(&service.spec.hosts, &service.spec.gateways)
-        {
-            let (value, guard) = (serde_json::to_value(&*service).map_err(D::Error::custom)?, create_guard(field_kib));
-            let mut from = <dyn erased_serde::Deserializer<'_>>::erase(&value);
-            let from: &mut dyn erased_serde::Deserializer<'_> = &mut from;
-            *service = guard.read(from, PhantomData).map_err(D::Error::custom)?;
-            truncated = guard.into_truncated_fields();
-        }
-        if let Object::ConfigMap(ConfigMap { metadata, data }) = &mut object {
-            data.injector.take_if(|_| !is_injector(&metadata.name));
-        }
-        // Only a Gateway's status is compared with the generation. In other objects, it would make equal ones differ.
-        if self != Self::Gateway {
-            object.metadata_mut().generation = 0;
-        }
-        truncated.extend(guard.into_truncated_fields());
-        truncated.dedup();
-        if !truncated.is_empty() {
-            let skip = |field| SkippedValue { field, why: TOO_LARGE.to_owned() };
-            let skipped: Vec<_> = truncated.into_iter().map(skip).collect();
-            self.check_required_fields(&skipped).map_err(D::Error::custom)?;
-            object.metadata_mut().unread.extend(skipped);
-        }
-        Ok(object)
-    }
-
-    /// Decodes an object of this kind. Skips values of the wrong type, and lists them in `metadata.unread`.
-    pub fn decode_valid_values(self, value: Value) -> Result<Object, serde_json::Error> {
-        let marks = fields::mark_spec(self.name(), &value);
-        let (mut object, skipped) = repair::decode_valid_values(value, |from| self.decode_struct(from))?;
-        object.metadata_mut().unsimulated.extend(marks);
-        self.check_required_fields(&skipped).map_err(serde_json::Error::custom)?;
-        object.metadata_mut().unread.extend(skipped);
-        Ok(object)
-    }
-
-    /// Fails if one of the skipped values belongs to a required field.
-    fn check_required_fields(self, skipped: &[SkippedValue]) -> Result<(), String> {
-        let is_within = |field: &str, other: &str| field.starts_with(other) || other.starts_with(field);
-        let required = self.schema().required;
-        let missing = skipped.iter().find(|value| required.iter().any(|field| is_within(&value.field, field)));
-        missing.map_or(Ok(()), |SkippedValue { field, why, .. }| Err(format!("{field} {why}")))
-    }
 }
-
-/// The value of `SkippedValue::why` for a field that exceeds the limits of its kind.
-pub(crate) const TOO_LARGE: &str = "is too large; the rest is ignored";
-
-/// Returns the text of an error without the invalid value, which may be private. If the text names several positions
-/// (`at line …`), only the first is kept.
-fn summarize_error(text: &str) -> String {
-    // The invalid value may itself contain ` at line `. So we remove the value before we search for the position.
-    let text = text.rsplit_once(", expected ").map_or(text.to_owned(), |(_, expected)| format!("expected {expected}"));
-    let (text, position) = text.split_at(text.find(POSITION).unwrap_or(text.len()));
-    let first = position.get(POSITION.len()..).and_then(|rest| rest.split(POSITION).next());
-    first.map_or(text.to_owned(), |first| format!("{text}{POSITION}{first}"))
-}
-
-/// The text that separates the message from the position in a parser's error.
-pub(crate) const POSITION: &str = " at line ";
 
 impl ClusterEvent {
     /// Returns an event that deletes the object with this name, regardless of its creation time.
@@ -494,13 +390,6 @@ impl ClusterEvent {
 }
 
 impl Object {
-    /// Adds the marks for the fields that the struct has dropped. `source` is the input from which it was decoded.
-    pub(crate) fn with_marks<'de>(mut self, source: impl Deserializer<'de>) -> Self {
-        let marks = fields::mark_spec(self.kind().name(), source);
-        self.metadata_mut().unsimulated.extend(marks);
-        self
-    }
-
     pub fn reference(&self) -> ObjectRef {
         let Metadata { namespace, name, .. } = self.metadata();
         ObjectRef { kind: self.kind(), namespace: namespace.clone(), name: name.clone() }

@@ -49,11 +49,15 @@ struct Guarded<'g, T> {
     guard: &'g InputGuard,
 }
 
-/// A visitor for the name of a field that has its own memory limit.
+/// A visitor for the name of a field.
 struct FieldNameVisitor<'g, V> {
     inner: V,
     guard: &'g InputGuard,
 }
+
+/// A visitor that accepts a struct only as a map. serde also derives a decoder for a list of the fields' values, which
+/// no input uses. This type keeps that decoder out of the program.
+struct StructVisitor<V>(V);
 
 /// The entries of one map.
 struct GuardedEntries<'g, A> {
@@ -115,9 +119,12 @@ impl InputGuard {
         }
     }
 
-    /// Starts a field. Its memory is counted from zero, so that no field uses up the limit of another.
+    /// Starts a field. If it has its own limit, its memory is counted from zero, so that it uses up no other limit.
     fn start_field(&self, key: &str) {
         let depth = self.depth.get();
+        if depth >= FIELD_DEPTH {
+            return;
+        }
         let mut path = self.path.borrow_mut();
         path[depth..].iter_mut().for_each(String::clear);
         path[depth].push_str(key);
@@ -165,8 +172,17 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Guarded<'_, D> {
         deserialize_tuple(len: usize);
         deserialize_tuple_struct(name: &'static str, len: usize);
         deserialize_map();
-        deserialize_struct(name: &'static str, fields: &'static [&'static str]);
         deserialize_enum(name: &'static str, variants: &'static [&'static str]);
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        fields: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, D::Error> {
+        let Self { inner, guard } = self;
+        inner.deserialize_struct(name, fields, StructVisitor(Guarded { inner: visitor, guard }))
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &'static str, visitor: V) -> Result<V::Value, D::Error> {
@@ -181,10 +197,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Guarded<'_, D> {
     /// declares.
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         let Self { inner, guard } = self;
-        if guard.depth.get() < FIELD_DEPTH {
-            return inner.deserialize_identifier(FieldNameVisitor { inner: visitor, guard });
-        }
-        inner.deserialize_identifier(visitor)
+        inner.deserialize_identifier(FieldNameVisitor { inner: visitor, guard })
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
@@ -285,6 +298,18 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Guarded<'_, V> {
     fn visit_enum<A: EnumAccess<'de>>(self, data: A) -> Result<V::Value, A::Error> {
         let Self { inner, guard } = self;
         inner.visit_enum(Guarded { inner: data, guard })
+    }
+}
+
+impl<'de, V: Visitor<'de>> Visitor<'de> for StructVisitor<V> {
+    type Value = V::Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.expecting(f)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, entries: A) -> Result<V::Value, A::Error> {
+        self.0.visit_map(entries)
     }
 }
 
@@ -397,7 +422,7 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Guarded<'_, A> {
         visitor: V,
     ) -> Result<V::Value, A::Error> {
         let Self { inner, guard } = self;
-        inner.struct_variant(fields, Guarded { inner: visitor, guard })
+        inner.struct_variant(fields, StructVisitor(Guarded { inner: visitor, guard }))
     }
 }
 

@@ -456,8 +456,7 @@ impl RawObject {
             let value = serde_json::from_str(text).map_err(|_| error.to_string())?;
             kind.decode_valid_values(value).map_err(|_| error.to_string())
         };
-        let read = || serde_json::Deserializer::from_str(text);
-        match kind.decode_twice(&mut read(), &mut read()).or_else(repair) {
+        match kind.decode_json(text).or_else(repair) {
             Ok(object) => ReceivedObject::Valid(Box::new(object)),
             Err(why) => ReceivedObject::malformed(kind, self.metadata, why),
         }

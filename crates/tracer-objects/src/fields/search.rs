@@ -3,6 +3,7 @@
 //! The search reads the document as a stream. It keeps the path and a digest of each such field, and no value.
 
 use super::table::{FieldContent, FieldRow, TABLE};
+use crate::any_format::AnyFormat;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
 use std::fmt::{self, Write};
@@ -62,7 +63,7 @@ fn mix(hash: u32, value: u32) -> u32 {
 
 impl FieldSearch {
     /// Searches the `spec` of an object.
-    pub(super) fn in_spec(type_name: &'static str, object: &mut dyn erased_serde::Deserializer<'_>) -> Self {
+    pub(super) fn in_spec(type_name: &'static str, object: AnyFormat<'_>) -> Self {
         let mut search = Self::default();
         if object.deserialize_any(SpecVisitor { search: &mut search, type_name }).is_err() {
             search.add_rest(0);

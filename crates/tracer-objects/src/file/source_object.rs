@@ -286,6 +286,10 @@ impl SourceObject {
         if may_be_foreign && !is_injector(self.name()) && self.value.pointer("/data/mesh").is_none() {
             return Ok(None);
         }
+        // Tracking the path takes time, and only an error needs it.
+        if let Ok(object) = kind.decode(&self.value) {
+            return Ok(Some(object));
+        }
         let mut track = Track::new();
         let error = match kind.decode_struct(serde_path_to_error::Deserializer::new(&self.value, &mut track)) {
             Ok(object) => return Ok(Some(object.with_marks(&self.value))),

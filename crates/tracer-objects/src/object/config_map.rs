@@ -1,6 +1,7 @@
 //! Istio's ConfigMaps, and the mesh configuration in them.
 
 use super::TOO_LARGE;
+use super::decode::{read_guarded, read_stored_fields};
 use super::injector::{InjectorData, RawText};
 use super::istio::{OutboundTrafficPolicy, OutlierDetection};
 use super::kubernetes::{LabelSelector, Metadata, SkippedValue, api_structs};
@@ -13,7 +14,6 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use serde_path_to_error::Deserializer as PathDeserializer;
 use std::fmt;
-use std::marker::PhantomData;
 use tracer_text::{InputGuard, InputLimits};
 
 api_structs! {
@@ -143,7 +143,7 @@ const MESH_CONFIG_LIMITS: InputLimits = InputLimits { text: 4096, field: 64 << 1
 /// Reads the mesh configuration. A setting that exceeds `MESH_CONFIG_LIMITS` is listed in `unread`.
 fn read_mesh_config<'de, D: Deserializer<'de>>(from: D) -> Result<MeshConfig, D::Error> {
     let guard = InputGuard::new(MESH_CONFIG_LIMITS);
-    let mut config = guard.read(from, PhantomData::<Option<MeshConfig>>)?.unwrap_or_default();
+    let mut config = read_guarded::<_, Option<MeshConfig>>(&guard, from)?.unwrap_or_default();
     let skip = |field| SkippedValue { field, why: TOO_LARGE.to_owned() };
     config.unread.extend(guard.into_truncated_fields().into_iter().map(skip));
     Ok(config)
@@ -177,7 +177,7 @@ impl<'de> Deserialize<'de> for EmbeddedMeshConfig {
             }
 
             fn visit_map<A: serde::de::MapAccess<'de>>(self, map: A) -> Result<EmbeddedMeshConfig, A::Error> {
-                MeshConfig::deserialize(serde::de::value::MapAccessDeserializer::new(map)).map(EmbeddedMeshConfig)
+                read_stored_fields(serde::de::value::MapAccessDeserializer::new(map)).map(EmbeddedMeshConfig)
             }
         }
 

@@ -1,6 +1,7 @@
 //! The webhooks of Istio's injector, and the keys `config` and `values` of its ConfigMap.
 
 use super::TOO_LARGE;
+use super::decode::read_guarded;
 use super::istio::Present;
 use super::kubernetes::{LabelSelector, Metadata, SkippedValue, api_structs};
 use super::repair::decode_valid_values;
@@ -12,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
-use std::marker::PhantomData;
 use tracer_istio::mesh::facts::INJECTOR_NAME;
 use tracer_text::{InputGuard, InputLimits};
 
@@ -118,7 +118,7 @@ impl InjectorData {
         data["customTemplates"] = find_custom_templates(&data).into();
         let decoded = decode_valid_values(data, |from| {
             let guard = InputGuard::new(LIMITS);
-            Ok((guard.read(from, PhantomData::<Self>)?, guard.into_truncated_fields()))
+            Ok((read_guarded::<_, Self>(&guard, from)?, guard.into_truncated_fields()))
         });
         let ((data, truncated), skipped) =
             decoded.inspect_err(|_| skip("config", "cannot be read")).unwrap_or_default();

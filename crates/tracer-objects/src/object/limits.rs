@@ -1,12 +1,12 @@
 //! Istio's settings for timeouts and limits. Several kinds of objects contain them.
 
+use super::decode::read_guarded;
 use super::kubernetes::{Annotations, api_structs};
 use crate::fields::{FieldMark, mark_proxy_config, mark_unread_proxy_config};
 use crate::schema::Shape;
 use crate::yaml;
 use serde::de::{DeserializeSeed, Deserializer, Error, Visitor};
 use std::fmt;
-use std::marker::PhantomData;
 use tracer_text::{InputGuard, InputLimits};
 
 api_structs! {
@@ -69,7 +69,7 @@ impl EmbeddedProxyConfig {
         let parse = || {
             let settings = Shape::PROXY_CONFIG.convert_settings(&yaml::parse_embedded(text).ok()?);
             let guard = InputGuard::new(InputLimits { text: 512, field: 32 << 10 });
-            let mut config = guard.read(&settings, PhantomData::<Option<Self>>).ok()?.unwrap_or_default();
+            let mut config = read_guarded::<_, Option<Self>>(&guard, &settings).ok()?.unwrap_or_default();
             config.unsimulated.extend(mark_proxy_config(&settings));
             Some(config)
         };

@@ -186,7 +186,7 @@ impl ObjectKind {
     pub fn decode_protobuf(self, bytes: &[u8]) -> Result<Object, Error> {
         let fields = self.protobuf_fields().ok_or_else(|| Error::custom("this kind has no fields in protobuf"))?;
         let message = ProtobufMessage { bytes, fields };
-        Ok(self.decode_struct(message)?.with_marks(message))
+        self.decode_from_cluster(message, message)
     }
 }
 

@@ -110,7 +110,8 @@ fn format_path(keys: &[PathKey<'_>], removed_items: &HashMap<String, usize>) -> 
 /// Turns `invalid type: string "x", expected i64` into `has the wrong type; expected a number`.
 fn describe_wrong_type(error: &Error) -> String {
     let text = error.to_string();
-    let expected = text.rsplit_once(", expected ").map_or("another type", |(_, expected)| match expected {
+    let expected = text.rsplit_once(", expected ").map(|(_, expected)| expected).or(text.strip_prefix("expected "));
+    let expected = expected.map_or("another type", |expected| match expected {
         "a sequence" => "a list",
         "i64" | "u64" => "a number",
         "a map" => "an object",

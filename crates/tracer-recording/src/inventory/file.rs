@@ -97,7 +97,7 @@ impl InventoryLines {
                 && !connections.is_empty()
             {
                 let part = connections.split_off(connections.len().saturating_sub(CONNECTIONS_PER_LINE));
-                let pod = pod.take().and_then(|pod| serde_json::to_value(Object::Pod(raise_ended_pod(&pod))).ok());
+                let pod = pod.take().and_then(|pod| write_pod(&pod));
                 let connections = part.iter().map(|(key, stats)| to_public(key, stats)).collect();
                 return Some(ClientConnections { from: (&*client).into(), pod, connections });
             }
@@ -201,6 +201,13 @@ impl InventoryReader {
         let header = self.header.filter(|_| self.has_end).ok_or(InventoryError::Cut(self.connections))?;
         if header.version == VERSION { Ok(header) } else { Err(InventoryError::Version(header.version.into_owned())) }
     }
+}
+
+/// Returns the JSON of an [`Object::Pod`]. To serialize the `Object` would compile a second encoder for every kind.
+fn write_pod(pod: &Pod) -> Option<serde_json::Value> {
+    let mut object = serde_json::to_value(raise_ended_pod(pod)).ok()?;
+    object["kind"] = "Pod".into();
+    Some(object)
 }
 
 fn read_pod(pod: &serde_json::Value) -> Option<Pod> {

@@ -83,6 +83,12 @@ impl<'a> From<&'a TapeInput> for TapeLine<'a> {
 }
 
 impl TapeLine<'_> {
+    /// Parses a line. Unlike its caller, this function is not generic, so only this crate compiles the decoder.
+    #[inline(never)]
+    pub(super) fn parse(line: &[u8]) -> serde_json::Result<Self> {
+        tracer_text::read_json(line)
+    }
+
     /// Returns the input of the line. For `TapeLine::End`, returns `Err` with the number of inputs on the tape.
     pub(super) fn into_input(self) -> Result<TapeInput, u64> {
         Ok(match self {

@@ -147,7 +147,7 @@ impl<R: BufRead> TapeReader<R> {
         let is_whole = self.lines.advance()?;
         let line = self.lines.number;
         let damaged = |why| Err(TapeError::Damaged { line, why });
-        match read_json(trim_line(&self.lines.line)).map(TapeLine::into_input) {
+        match TapeLine::parse(trim_line(&self.lines.line)).map(TapeLine::into_input) {
             Ok(Ok(input)) if is_whole => {
                 self.inputs += 1;
                 self.state = ReadState::Reading;
