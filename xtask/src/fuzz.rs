@@ -24,11 +24,9 @@ pub(crate) fn fuzz_decoders(workspace: &Workspace, seconds: u32, selected: Optio
         }
         targets.retain(|target| target == selected);
     }
-    println!("compiling the fuzz targets: about 8 minutes on 2 cores the first time");
     let mut tally = Tally::default();
-    let build = ["build", "--fuzz-dir", FOLDER, "--sanitizer", "none"];
     tally.run_item("build of the fuzz targets", || {
-        shell::run(&mut cargo_fuzz(workspace, &build)).map(|()| String::new())
+        shell::run(&mut cargo_fuzz(workspace, "build")).map(|()| String::new())
     });
     if tally.failed > 0 {
         return Ok(tally);
@@ -40,7 +38,8 @@ pub(crate) fn fuzz_decoders(workspace: &Workspace, seconds: u32, selected: Optio
 }
 
 fn run_fuzz_target(workspace: &Workspace, target: &str, seconds: u32) -> Result<String> {
-    let mut cargo = cargo_fuzz(workspace, &["run", "--fuzz-dir", FOLDER, "--sanitizer", "none", target, "--"]);
+    let mut cargo = cargo_fuzz(workspace, "run");
+    cargo.args([target, "--"]);
     // The fuzzer tries inputs of up to 4 KiB, which is longer than any event of the probes. The run fails if the target
     // uses more than 512 MB of memory, or more than 5 s for one input.
     cargo.args([format!("-max_total_time={seconds}"), "-max_len=4096".to_owned()]);
@@ -49,12 +48,12 @@ fn run_fuzz_target(workspace: &Workspace, target: &str, seconds: u32) -> Result<
     Ok(String::new())
 }
 
-/// Returns a `cargo fuzz` command. The callers pass `--sanitizer none`, because a sanitizer looks for memory errors,
+/// Returns a `cargo fuzz` command. It uses no sanitizer, because a sanitizer looks for memory errors,
 /// and the fuzzed decoders have no unsafe code that could cause them. Without a sanitizer, the fuzzer still detects
 /// panics, excessive memory use and timeouts.
-fn cargo_fuzz(workspace: &Workspace, args: &[&str]) -> Command {
+fn cargo_fuzz(workspace: &Workspace, subcommand: &str) -> Command {
     let mut cargo = workspace.cargo(&[&format!("+{FUZZ_TOOLCHAIN}"), "fuzz"]);
-    cargo.args(args);
+    cargo.args([subcommand, "--fuzz-dir", FOLDER, "--sanitizer", "none", "--features", "libfuzzer"]);
     cargo
 }
 

@@ -52,9 +52,11 @@ fuzz_target!(|text: &str| {
     route["rules"][0]["matches"][0]["path"]["value"] = text.lines().last().unwrap_or_default().into();
     let table = Applications::built_in().with_entries(text);
     let applications = table.as_ref().unwrap_or(Applications::built_in());
-    let options = AnalysisOptions { mesh: None, istio: &IstioInstallation::default(), applications, shows_guesses: true };
+    let options =
+        AnalysisOptions { mesh: None, istio: &IstioInstallation::default(), applications, shows_guesses: true };
     let analysis = analyze(&manifests, &options).expect("an answer to any configuration");
     let mut out = Vec::new();
-    write_answer((&analysis, &manifests), &[], &ReviewOutput::new(ReviewFormat::Text, 120), &mut out).expect("a vector takes text");
+    write_answer((&analysis, &manifests), &[], &ReviewOutput::new(ReviewFormat::Text, 120), &mut out)
+        .expect("a vector takes text");
     assert_controls_no_terminal(&String::from_utf8(out).expect("text"));
 });

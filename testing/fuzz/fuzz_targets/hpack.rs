@@ -19,7 +19,8 @@ fuzz_target!(|bytes: &[u8]| {
 fn read_pieces(mut bytes: &[u8]) {
     let mut connections = Http2Connections::default();
     let address = Endpoint::new([10, 0, 0, 1].into(), 80);
-    let answer = Answer { direction: Direction::Received, error: None, waited: None, open_requests: 1, is_first: false };
+    let answer =
+        Answer { direction: Direction::Received, error: None, waited: None, open_requests: 1, is_first: false };
     let mut serial = 0;
     while let Some((&[kind, flags, state, length, frame_left], rest)) = bytes.split_first_chunk() {
         let (own, rest) = rest.split_at(usize::from(length).min(rest.len()));
