@@ -175,7 +175,7 @@ fn find_places(value: &Value, pointer: String, steps: &[&str]) -> Vec<String> {
 }
 
 /// Replaces the value at a JSON pointer. Null removes it. In a list, a list takes the place of one item.
-pub(crate) fn replace_value(root: &mut Value, pointer: &str, new: Value) {
+pub fn replace_value(root: &mut Value, pointer: &str, new: Value) {
     let Some((parent, key)) = pointer.rsplit_once('/') else { return };
     match (root.pointer_mut(parent), key.parse::<usize>()) {
         (Some(Value::Array(list)), Ok(index)) => drop(list.splice(index..=index, flatten([new]))),

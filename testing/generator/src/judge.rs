@@ -10,9 +10,9 @@ use crate::truth::{LogLine, ProxyRole, Truth, ZTUNNEL_DENIAL, ZTUNNEL_NO_ENDPOIN
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Grade {
     Agrees,
-    /// The answer states a gap, or the truth is one of several candidates.
+    /// The answer is right but has a gap or several candidates, or a gap explains why it is wrong.
     Gap(String),
-    /// The answer has no gap, and none of its outcomes is the truth.
+    /// None of the outcomes is the truth, and no gap explains that.
     Disagrees(String),
 }
 
@@ -107,21 +107,71 @@ pub fn grade_answer(call: &Call, truth: &Truth, answer: &Value) -> Grade {
     }
     let candidates = items(&answer["candidates"]);
     let outcomes = if candidates.is_empty() { std::slice::from_ref(answer) } else { candidates };
+    let passes_waypoint = |outcome: &Value| {
+        items(&answer["steps"]).iter().chain(items(&outcome["steps"])).any(|step| step["at"] == "waypoint")
+    };
     let compare = |outcome: &Value| {
-        let mut steps = items(&answer["steps"]).iter().chain(items(&outcome["steps"]));
-        let has_waypoint = steps.any(|step| step["at"] == "waypoint");
+        let has_waypoint = passes_waypoint(outcome);
         require(has_waypoint == truth.has_waypoint(), || format!("passes a waypoint: {has_waypoint}"))?;
         compare_outcome(call, truth, outcome)
     };
     let differences: Result<Vec<_>, ()> = outcomes.iter().map(|outcome| compare(outcome).err().ok_or(())).collect();
     let mut codes: Vec<_> = items(&answer["gaps"]).iter().map(|gap| text(&gap["code"])).collect();
     codes.dedup();
+    let true_reasons = find_ending(call, truth).map(|ending| ending.reasons).unwrap_or_default();
+    let is_excused = outcomes.iter().any(|outcome| {
+        let mistake =
+            Mistake { outcome, passes_waypoint: passes_waypoint(outcome), truth, true_reasons: &true_reasons };
+        codes.iter().any(|code| mistake.is_explained_by(code))
+    });
     match (differences, codes.join(", ")) {
         (Ok(differences), gaps) if gaps.is_empty() => Grade::Disagrees(differences.join("; or ")),
+        (Ok(differences), gaps) if !is_excused => {
+            Grade::Disagrees(format!("{}, whatever the gaps {gaps}", differences.join("; or ")))
+        }
         (Ok(differences), gaps) => Grade::Gap(format!("{gaps}, and wrong: {}", differences.join("; or "))),
         (Err(()), gaps) if !gaps.is_empty() => Grade::Gap(gaps),
         (Err(()), _) if outcomes.len() > 1 => Grade::Gap("several candidates".to_owned()),
         (Err(()), _) => Grade::Agrees,
+    }
+}
+
+/// An outcome that differs from the truth.
+struct Mistake<'a> {
+    outcome: &'a Value,
+    passes_waypoint: bool,
+    truth: &'a Truth,
+    true_reasons: &'a [&'a str],
+}
+
+impl Mistake<'_> {
+    /// Returns whether a gap with this code is about the decision in which the outcome is wrong. A gap about the whole
+    /// answer, such as `version`, explains nothing.
+    fn is_explained_by(&self, code: &str) -> bool {
+        match code {
+            "policies" => self.differs_in(&["authorization-denied", "ambient-policy-denied"]),
+            // Of a case's facts, only the contents of Secrets are missing.
+            "facts" => self.differs_in(&[HANDSHAKE]),
+            "server" => self.differs_in(&["grpc-over-http1"]),
+            "waypoint" => self.passes_waypoint != self.truth.has_waypoint(),
+            "gateway" | "limit" | "open-outcome" => self.stops_at_gateway(),
+            _ => false,
+        }
+    }
+
+    /// Returns whether either the outcome or the truth ends with one of these reasons, and the other ends differently.
+    fn differs_in(&self, reasons: &[&str]) -> bool {
+        let claimed = text(&self.outcome["reason"]);
+        !self.true_reasons.contains(&claimed)
+            && reasons.iter().any(|reason| *reason == claimed || self.true_reasons.contains(reason))
+    }
+
+    /// Returns whether the outcome delivers the call to a gateway that got it, and claims nothing beyond.
+    fn stops_at_gateway(&self) -> bool {
+        let is_end = |passage: &Value| {
+            passage["hop"].is_null() && self.truth.gateway_lines().any(|line| passage["pod"] == line.pod)
+        };
+        self.outcome["class"] != "rejected" && items(&self.outcome["gateways"]).last().is_some_and(is_end)
     }
 }
 
@@ -212,69 +262,4 @@ fn compare_gateways(truth: &Truth, passages: &[Value]) -> Result<(), String> {
     let is_logged = |passage: &Value| truth.gateway_lines().any(|line| passage["pod"] == line.pod);
     let unlogged = passages.iter().find(|passage| !passage["hop"].is_null() && !is_logged(passage));
     unlogged.map_or(Ok(()), |passage| Err(format!("is forwarded by {}", passage["pod"])))
-}
-
-#[cfg(test)]
-pub(crate) mod tests {
-    use serde_json::json;
-
-    use super::*;
-    use crate::case::replace_value;
-
-    /// Returns a call that the gateway answered with 404, or else delivered.
-    pub(crate) fn make_call(send: &str, is_delivered: bool) -> (Call, Truth) {
-        let truth = if is_delivered {
-            json!({ "got": "answer", "status": 200, "signature": "shop/web HTTP/1.1", "log": [{ "role": "gateway",
-                "pod": "edge/gw", "port": 8080, "status": 200, "cluster": "web", "upstream": "10.0.0.1:80" }] })
-        } else {
-            json!({ "got": "answer", "status": 404, "log": [{ "role": "gateway",
-                "pod": "edge/gw", "port": 8080, "status": 404, "flags": "NR", "details": "route_not_found" }] })
-        };
-        serde_json::from_value(json!([{ "from": "out/visitor", "to": "10.0.0.2:80", "send": send }, truth])).unwrap()
-    }
-
-    fn make_answer(is_delivered: bool) -> Value {
-        if is_delivered {
-            json!({ "class": "mesh-routed", "reason": "to-gateway", "gateways": [{ "pod": "edge/gw", "port": 8080,
-                "hop": { "cluster": "web", "to": [{ "address": "10.0.0.1:80", "pod": "shop/web" }] } }] })
-        } else {
-            json!({ "class": "rejected", "reason": "no-route", "ended_at": "gateway",
-                "reply": { "status": 404, "flag": "NR" }, "gateways": [{ "pod": "edge/gw", "port": 8080 }] })
-        }
-    }
-
-    #[test]
-    fn each_wrong_detail_is_a_disagreement() {
-        for (is_delivered, pointer, wrong) in [
-            (true, "/class", json!("rejected")),
-            (true, "/gateways", Value::Null),
-            (true, "/gateways/0/port", json!(80)),
-            (true, "/gateways/0/hop/cluster", json!("other")),
-            (true, "/gateways/0/hop/to/0/address", json!("10.0.0.1:81")),
-            (true, "/gateways/0/hop/to/0/pod", json!("shop/other")),
-            (false, "/class", json!("mesh-routed")),
-            (false, "/reason", json!("no-healthy-upstream")),
-            (false, "/ended_at", json!("source-proxy")),
-            (false, "/reply", Value::Null),
-            (false, "/reply/status", json!(503)),
-            (false, "/reply/flag", json!("NC")),
-            (false, "/reply/flag", Value::Null),
-            (false, "/gateways/0/hop", json!({ "to": [{ "address": "10.0.0.1:80" }] })),
-        ] {
-            let ((call, truth), mut answer) = (make_call("http", is_delivered), make_answer(is_delivered));
-            assert_eq!(grade_answer(&call, &truth, &answer), Grade::Agrees);
-            replace_value(&mut answer, pointer, wrong);
-            assert!(matches!(grade_answer(&call, &truth, &answer), Grade::Disagrees(_)), "{answer}");
-        }
-    }
-
-    #[test]
-    fn a_gap_or_a_true_candidate_is_a_gap() {
-        let (call, truth) = make_call("http", false);
-        let grade = |answer: Value| grade_answer(&call, &truth, &answer);
-        let [right, wrong] = [false, true].map(make_answer);
-        assert!(matches!(grade(json!({ "candidates": [wrong, right] })), Grade::Gap(_)));
-        assert!(matches!(grade(json!({ "candidates": [wrong, wrong] })), Grade::Disagrees(_)));
-        assert!(matches!(grade(json!({ "candidates": [right], "gaps": [{ "code": "facts" }] })), Grade::Gap(_)));
-    }
 }

@@ -9,6 +9,33 @@ use crate::truth::Truth;
 /// The gaps with which `why` states that it cannot read the answers inside TLS.
 const TLS_GAPS: [&str; 2] = ["gateway-tls", "application-tls"];
 
+/// The share of the calls whose record may leave the verdict open.
+pub const MAX_OPEN_PERCENT: usize = 10;
+
+/// Counts the records that leave the verdict open although their node could see how the call ended.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct OpenVerdicts {
+    pub calls: usize,
+    pub open: usize,
+}
+
+impl OpenVerdicts {
+    pub fn add(&mut self, truth: &Truth, record: &Value) {
+        if !has_failed(truth) || has_visible_failure(truth) {
+            self.calls += 1;
+            self.open += usize::from(is_open(record));
+        }
+    }
+
+    pub fn is_within_limit(self) -> bool {
+        self.open * 100 <= self.calls * MAX_OPEN_PERCENT
+    }
+}
+
+fn is_open(record: &Value) -> bool {
+    record["class"] == "undetermined" || record["class"] == "rejected" && record["reason"].is_null()
+}
+
 /// Returns the record that has the last word on the connection from `port` of the call's client.
 pub fn find_record<'r>(call: &Call, port: u16, records: &'r [Value]) -> Option<&'r Value> {
     let is_own = |record: &&Value| {
@@ -43,7 +70,7 @@ pub fn grade_record(call: &Call, truth: &Truth, record: Option<&Value>, answer: 
         _ => verdict["class"] != "rejected" && !has_failed(truth),
     };
     let candidates = items(&record["candidates"]);
-    if record["class"] == "undetermined" || is_rejected && record["reason"].is_null() {
+    if is_open(record) {
         let is_possible = candidates.iter().any(is_true) || candidates.is_empty() && (!is_rejected || ending.is_some());
         let reasons: Vec<_> = candidates.iter().map(|candidate| text(&candidate["reason"])).collect();
         let remark = format!("{} with the candidates {reasons:?}", text(&record["class"]));
@@ -72,43 +99,5 @@ pub fn grade_record(call: &Call, truth: &Truth, record: Option<&Value>, answer: 
         Grade::Agrees
     } else {
         Grade::Disagrees(format!("{reason} with {} {}", failure["status"], failure["response_flag"]))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-    use crate::judge::tests::make_call;
-
-    #[test]
-    fn a_failure_needs_its_record_and_its_problem() {
-        let (call, truth) = make_call("http", false);
-        let rejected =
-            |status: u16| json!({ "class": "rejected", "reason": "no-route", "failure": { "status": status } });
-        let (listed, silent) = (json!({ "troubles": [{ "reason": "no-route" }] }), json!({}));
-        assert_eq!(grade_record(&call, &truth, Some(&rejected(404)), &listed), Grade::Agrees);
-        let delivered = json!({ "class": "mesh-routed", "reason": "to-gateway" });
-        for (record, answer) in [
-            (None, &listed),
-            (Some(rejected(503)), &listed),
-            (Some(delivered), &listed),
-            (Some(rejected(404)), &silent),
-        ] {
-            assert!(matches!(grade_record(&call, &truth, record.as_ref(), answer), Grade::Disagrees(_)), "{record:?}");
-        }
-    }
-
-    #[test]
-    fn only_a_stated_gap_excuses_a_failure_inside_tls() {
-        let delivered = json!({ "class": "mesh-routed", "reason": "to-gateway" });
-        let stated = json!({ "gaps": [{ "code": "gateway-tls" }] });
-        let is_gap = |send: &str, answer: &Value| {
-            let (call, mut truth) = make_call(send, false);
-            truth.is_secured = send == "tls";
-            matches!(grade_record(&call, &truth, Some(&delivered), answer), Grade::Gap(_))
-        };
-        assert!(is_gap("tls", &stated) && !is_gap("tls", &json!({})) && !is_gap("http", &stated));
     }
 }
