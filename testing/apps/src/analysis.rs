@@ -29,23 +29,23 @@ pub(crate) fn apply_patches(app: &AppDeployment<'_>, errors: &[Value]) -> Result
             object.split_once(' ').and_then(|(kind, key)| Some((kind, key.split_once('/')?.1))).context("no name")?;
         match action {
             _ if !applied.insert(patch) => {}
-            "add" => app.apply(&app.write("added.yaml", patch)?)?,
-            "change" => drop(app.kubectl(&["patch", kind, name, "--patch", patch])?),
+            "add" => app.kubectl.apply_file(&app.write("added.yaml", patch)?)?,
+            "change" => drop(app.kubectl.run(&["patch", kind, name, "--patch", patch])?),
             _ => append_rules(app, name, patch)?,
         }
     }
-    app.kubectl(&["delete", "pods", "--all"])?;
+    app.kubectl.run(&["delete", "pods", "--all"])?;
     app.wait_until_ready()
 }
 
 /// Appends rules to the first job of Prometheus.
 fn append_rules(app: &AppDeployment<'_>, config_map: &str, patch: &str) -> Result<()> {
-    let text = app.kubectl(&["get", "configmap", config_map, r"--output=jsonpath={.data.prometheus\.yml}"])?;
+    let text = app.kubectl.run(&["get", "configmap", config_map, r"--output=jsonpath={.data.prometheus\.yml}"])?;
     let (mut config, rules): (Value, Value) = (serde_saphyr::from_str(&text)?, serde_saphyr::from_str(patch)?);
     let known = config["scrape_configs"][0]["relabel_configs"].as_array_mut().context("the job has no rules")?;
     known.extend(items(&rules["relabel_configs"]).cloned());
     let patch = json!({"data": {"prometheus.yml": config.to_string()}});
-    app.kubectl(&["patch", "configmap", config_map, "--patch", &patch.to_string()]).map(drop)
+    app.kubectl.run(&["patch", "configmap", config_map, "--patch", &patch.to_string()]).map(drop)
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {

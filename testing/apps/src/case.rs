@@ -156,7 +156,7 @@ impl System {
     fn check_after_migration(&self, app: &AppDeployment<'_>) -> Result<String> {
         wait_seconds(DRAIN_SECONDS);
         self.works(app, 2).context("the migration broke the system")?;
-        let modes = app.kubectl(&["get", "peerauthentications", "--output=jsonpath={.items[*].spec}"])?;
+        let modes = app.kubectl.run(&["get", "peerauthentications", "--output=jsonpath={.items[*].spec}"])?;
         ensure!(modes.contains("STRICT") && !modes.contains("PERMISSIVE"), "not all calls need mutual TLS: {modes}");
         Ok(String::new())
     }
@@ -173,7 +173,7 @@ fn repair(system: &System, app: &mut AppDeployment<'_>) -> Result<String> {
     let Err(mut problem) = system.works(app, 2) else { bail!("not reproduced: the system works") };
     for round in 1..=MAX_ROUNDS {
         let answer = system.ask_what_is_wrong(app, &format!("round-{round}"), app.started)?;
-        ensure!(app.paste(&answer)?, "round {round}: `why` prints no command, although {problem:#}");
+        ensure!(app.follow_advice(&answer)?, "round {round}: `why` prints no command, although {problem:#}");
         system.settle(app)?;
         match system.works(app, 3) {
             Ok(()) => {
@@ -220,7 +220,7 @@ fn repair_redis(system: &System, app: &mut AppDeployment<'_>) -> Result<String> 
     system.start(app, "STRICT")?;
     ensure!(system.works(app, 1).is_err(), "not reproduced: the system works");
     let first = system.ask_what_is_wrong(app, "round-1", app.started)?;
-    ensure!(app.paste(&first)?, "`why` prints no command");
+    ensure!(app.follow_advice(&first)?, "`why` prints no command");
     system.settle(app)?;
     let since = clock::wall();
     ensure!(system.works(app, 2).is_err(), "not reproduced: Redis works without {REDIS_SETTING}");
@@ -229,7 +229,7 @@ fn repair_redis(system: &System, app: &mut AppDeployment<'_>) -> Result<String> 
     ensure!(second.contains("127.0.0.6") && second.contains(REDIS_SETTING), "`why` misses the calls to 127.0.0.6");
     let args = json!([format!("--{REDIS_SETTING}"), "$(POD_IP)"]);
     let patch = json!({ "spec": { "template": { "spec": { "containers": [{ "name": "redis", "args": args }] } } } });
-    app.kubectl(&["patch", "statefulset", system.workload, "--patch", &patch.to_string()])?;
+    app.kubectl.run(&["patch", "statefulset", system.workload, "--patch", &patch.to_string()])?;
     system.settle(app)?;
     system.works(app, 3).with_context(|| format!("{REDIS_SETTING} does not repair Redis"))?;
     system.watch(app).map(|()| String::new())
@@ -254,7 +254,7 @@ fn follow_strict(system: &System, app: &mut AppDeployment<'_>) -> Result<String>
     let own = namespaces.find(|one| one["namespace"] == *app.namespace).context("the answer lacks the namespace")?;
     let commands: Vec<_> = own["commands"].as_array().into_iter().flatten().filter_map(|one| one.as_str()).collect();
     ensure!(commands.iter().all(|command| text.contains(command.trim_end())), "the text lacks a command of the JSON");
-    ensure!(app.paste(&commands.join("\n"))?, "`impact --strict` prints no command");
+    ensure!(app.follow_advice(&commands.join("\n"))?, "`impact --strict` prints no command");
     system.check_after_migration(app)
 }
 
@@ -263,9 +263,9 @@ fn follow_change(system: &System, app: &mut AppDeployment<'_>) -> Result<String>
     system.start_before_migration(app)?;
     let policy = app.write_policy("STRICT")?;
     let question = ["impact", "--namespace", &app.namespace, "--filename", &policy];
-    ensure!(app.paste(&app.ask(&question)?)?, "`impact` prints no command");
+    ensure!(app.follow_advice(&app.ask(&question)?)?, "`impact` prints no command");
     wait_seconds(VERDICT_SECONDS);
     app.ask(&question)?;
-    app.apply(&policy)?;
+    app.kubectl.apply_file(&policy)?;
     system.check_after_migration(app)
 }

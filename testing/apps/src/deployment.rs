@@ -1,15 +1,14 @@
 //! One application in a namespace of its own, with a transcript of all that is done to it.
 
-use std::fs::{self, File};
-use std::io::Write;
+use std::fs;
 use std::path::PathBuf;
-use std::process::Command;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use tracer_failure_tests::cluster::{TestCluster, create_empty_folder};
 use tracer_failure_tests::tapes::TapePart;
+use tracer_harness::kubectl::Kubectl;
 use tracer_system::clock;
 
 /// The file beside a tape with the subject and the times of the question that was asked at the tape's end.
@@ -22,6 +21,8 @@ pub(crate) struct AppDeployment<'a> {
     cluster: &'a TestCluster<'a>,
     name: &'static str,
     pub(crate) namespace: String,
+    /// Runs in `namespace`, and writes the transcript.
+    pub(crate) kubectl: Kubectl,
     pub(crate) started: Timestamp,
     started_ktime: u64,
     pub(crate) tape_parts: Vec<TapePart>,
@@ -31,10 +32,14 @@ impl<'a> AppDeployment<'a> {
     pub(crate) fn new(cluster: &'a TestCluster<'a>, name: &'static str) -> Result<Self> {
         create_empty_folder(&cluster.out.join(name))?;
         let namespace = format!("{name}{}", cluster.suffix);
+        let transcript = cluster.out.join(name).join("transcript.txt");
+        let kubectl =
+            cluster.kubectl.in_namespace(&namespace).with_transcript(transcript, || format!("{:.0}", clock::wall()));
         Ok(Self {
             cluster,
             name,
             namespace,
+            kubectl,
             started: clock::wall(),
             started_ktime: clock::ktime().0,
             tape_parts: Vec::new(),
@@ -44,26 +49,28 @@ impl<'a> AppDeployment<'a> {
     /// Applies a file of `manifests/` with these replacements under this mode of mutual TLS, and waits until all
     /// containers run.
     pub(crate) fn start(&self, manifest: &str, edits: &[(&str, &str)], mode: &str) -> Result<()> {
-        self.kubectl(&["create", "namespace", &self.namespace])?;
-        self.kubectl(&["label", "namespace", &self.namespace, "istio-injection=enabled"])?;
-        self.apply(&self.write_policy(mode)?)?;
+        self.kubectl.run(&["create", "namespace", &self.namespace])?;
+        self.kubectl.run(&["label", "namespace", &self.namespace, "istio-injection=enabled"])?;
+        self.kubectl.apply_file(&self.write_policy(mode)?)?;
         let path = self.cluster.workspace.root().join(format!("testing/apps/manifests/{manifest}.yaml"));
         let text = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
         let text = edits.iter().fold(text, |text, (old, new)| text.replace(old, new));
-        self.apply(&self.write(MANIFESTS, &text.replace("@NAMESPACE@", &self.namespace))?)?;
-        self.kubectl(&[
+        self.kubectl.apply_file(&self.write(MANIFESTS, &text.replace("@NAMESPACE@", &self.namespace))?)?;
+        self.kubectl.run(&[
             "wait",
             "deployments,statefulsets",
             "--all",
             "--for=jsonpath={.status.updatedReplicas}",
             "--timeout=120s",
         ])?;
-        self.kubectl(&["wait", "pod", "--all", "--for=jsonpath={.status.phase}=Running", "--timeout=300s"]).map(drop)
+        self.kubectl
+            .run(&["wait", "pod", "--all", "--for=jsonpath={.status.phase}=Running", "--timeout=300s"])
+            .map(drop)
     }
 
     /// Waits until each workload has only pods of its current template, and these are ready.
     pub(crate) fn wait_until_ready(&self) -> Result<()> {
-        self.kubectl(&["rollout", "status", "deployments,statefulsets", "--timeout=500s"]).map(drop)
+        self.kubectl.run(&["rollout", "status", "deployments,statefulsets", "--timeout=500s"]).map(drop)
     }
 
     /// Writes the namespace's PeerAuthentication to a file, and returns the file's path.
@@ -77,36 +84,28 @@ impl<'a> AppDeployment<'a> {
         self.write(&format!("{mode}.json"), &policy.to_string())
     }
 
-    pub(crate) fn apply(&self, file: &str) -> Result<()> {
-        self.kubectl(&["apply", "--filename", file]).map(drop)
-    }
-
-    pub(crate) fn kubectl(&self, args: &[&str]) -> Result<String> {
-        self.run(self.cluster.kubectl(&self.namespace).args(args), &[0])
-    }
-
     /// Runs a command in the container of a pod, or of one pod of a workload.
     pub(crate) fn exec(&self, pod: &str, container: &str, command: &[&str]) -> Result<String> {
-        self.kubectl(&[&["exec", pod, "--container", container, "--"], command].concat())
+        self.kubectl.run(&[&["exec", pod, "--container", container, "--"], command].concat())
     }
 
     /// Returns a field, such as `.status.podIP`, of each pod with this label that is not being deleted.
     pub(crate) fn read_pods(&self, label: &str, field: &str) -> Result<Vec<String>> {
         let template =
             format!("--output=jsonpath={{range .items[*]}}{{{field}}} {{.metadata.deletionTimestamp}};{{end}}");
-        let pods = self.kubectl(&["get", "pods", "--selector", label, &template])?;
+        let pods = self.kubectl.run(&["get", "pods", "--selector", label, &template])?;
         Ok(pods.split(';').filter_map(|pod| pod.strip_suffix(' ')).map(str::to_owned).collect())
     }
 
     /// Runs mesh-tracer with the daemons of all nodes. The answer "no" is not an error.
     pub(crate) fn ask(&self, args: &[&str]) -> Result<String> {
-        self.run(self.cluster.mesh_tracer().args(args).arg("--all-nodes"), &[0, 1])
+        self.kubectl.read_output(self.cluster.mesh_tracer().args(args).arg("--all-nodes"), &[0, 1])
     }
 
     /// Returns the answer of `analyze` for the deployed manifests, in this format.
     pub(crate) fn analyze(&self, format: &str) -> Result<String> {
         let args = ["analyze", "--namespace", &self.namespace, "--output", format, "--filename"];
-        self.run(self.cluster.mesh_tracer().args(args).arg(self.path(MANIFESTS)), &[0, 1])
+        self.kubectl.read_output(self.cluster.mesh_tracer().args(args).arg(self.path(MANIFESTS)), &[0, 1])
     }
 
     pub(crate) fn ask_json(&self, args: &[&str]) -> Result<Value> {
@@ -131,26 +130,12 @@ impl<'a> AppDeployment<'a> {
     }
 
     /// Runs the commands in an answer in a shell. Fails if one of them fails. Returns whether there was a command.
-    pub(crate) fn paste(&self, answer: &str) -> Result<bool> {
+    pub(crate) fn follow_advice(&self, answer: &str) -> Result<bool> {
         let commands = find_commands(answer);
         if !commands.is_empty() {
-            self.run(self.cluster.shell()?.args(["-e", "-c", &commands]), &[0])?;
+            self.kubectl.paste(&commands)?;
         }
         Ok(!commands.is_empty())
-    }
-
-    fn run(&self, command: &mut Command, statuses: &[i32]) -> Result<String> {
-        let words: Vec<_> = command.get_args().map(|word| word.to_string_lossy().into_owned()).collect();
-        let line = words.join(" ");
-        let output = command.stdin(std::process::Stdio::null()).output();
-        let output = output.with_context(|| format!("cannot run {line}"))?;
-        let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        let mut transcript = File::options().create(true).append(true).open(self.path("transcript.txt"))?;
-        write!(transcript, "\n### {:.0} {line}\n{stdout}{stderr}", clock::wall())?;
-        if !output.status.code().is_some_and(|status| statuses.contains(&status)) {
-            bail!("`{line}` ended with {}: {}", output.status, stderr.lines().last().unwrap_or_default());
-        }
-        Ok(stdout.into_owned())
     }
 
     fn path(&self, file: &str) -> PathBuf {
@@ -166,7 +151,7 @@ impl<'a> AppDeployment<'a> {
 
 impl Drop for AppDeployment<'_> {
     fn drop(&mut self) {
-        if let Err(error) = self.kubectl(&["delete", "namespace", &self.namespace, "--wait=false"]) {
+        if let Err(error) = self.kubectl.run(&["delete", "namespace", &self.namespace, "--wait=false"]) {
             eprintln!("warning: the namespace {} remains: {error:#}", self.namespace);
         }
     }

@@ -11,6 +11,7 @@ use std::thread;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
+use tracer_harness::kubectl::Kubectl;
 use tracer_harness::processes::pause;
 use tracer_harness::shell;
 use tracer_harness::tally::Tally;
@@ -23,7 +24,7 @@ const TRACER: &str = "mesh-tracer";
 /// A running cluster with Istio and mesh-tracer.
 pub struct TestCluster<'w> {
     pub workspace: &'w Workspace,
-    kubeconfig: PathBuf,
+    pub kubectl: Kubectl,
     pub out: PathBuf,
     pub client_node: String,
     pub server_node: String,
@@ -36,14 +37,14 @@ impl<'w> TestCluster<'w> {
     pub fn prepare(workspace: &'w Workspace, kubeconfig: &Path, out: &Path, same_node: bool) -> Result<Self> {
         let mut cluster = Self {
             workspace,
-            kubeconfig: std::path::absolute(kubeconfig)?,
+            kubectl: Kubectl::new(workspace, kubeconfig)?,
             out: std::path::absolute(out)?,
             client_node: String::new(),
             server_node: String::new(),
             suffix: format!("-run{:05}", clock::wall().as_second() % 100_000),
         };
         let list = ["get", "nodes", "--output=jsonpath={.items[*].metadata.name}"];
-        let nodes = shell::read_output(cluster.kubectl("default").args(list))?;
+        let nodes = cluster.kubectl.run(&list)?;
         let last = nodes.split_whitespace().next_back().context("the cluster has no node")?;
         let first = nodes.split_whitespace().next().filter(|_| !same_node).unwrap_or(last);
         (cluster.client_node, cluster.server_node) = (first.to_owned(), last.to_owned());
@@ -64,19 +65,11 @@ impl<'w> TestCluster<'w> {
 
     /// Returns the folder with the configuration of a node.
     pub fn node_folder(&self, node: &str) -> PathBuf {
-        self.kubeconfig.with_file_name(node)
-    }
-
-    pub fn kubectl(&self, namespace: &str) -> Command {
-        let mut kubectl = Command::new(self.workspace.tools().join("kubernetes/bin/kubectl"));
-        kubectl.env("KUBECONFIG", &self.kubeconfig).args(["--namespace", namespace]);
-        kubectl
+        self.kubectl.kubeconfig().with_file_name(node)
     }
 
     pub fn mesh_tracer(&self) -> Command {
-        let mut command = Command::new(self.programs().join(TRACER));
-        command.env("KUBECONFIG", &self.kubeconfig);
-        command
+        self.kubectl.client(self.programs().join(TRACER))
     }
 
     /// Chooses the build of mesh-tracer for `replace_daemons`.
@@ -84,18 +77,11 @@ impl<'w> TestCluster<'w> {
         shell::run(Command::new("strip").arg("-o").arg(self.programs().join(TRACER)).arg(built))
     }
 
-    /// Returns a shell whose `kubectl` uses this cluster.
-    pub fn shell(&self) -> Result<Command> {
-        let folders = [self.workspace.tools().join("kubernetes/bin")].into_iter().chain(shell::search_path());
-        let mut shell = Command::new("bash");
-        shell.env("KUBECONFIG", &self.kubeconfig).env("PATH", std::env::join_paths(folders)?);
-        Ok(shell)
-    }
-
     /// Restarts the daemons with the program of this checkout, and waits until they are ready.
     pub fn replace_daemons(&self, has_tapes: bool) -> Result<()> {
+        let kubectl = self.kubectl.in_namespace(TRACER);
         let get = ["get", "daemonset", TRACER, "--output=jsonpath={.spec.template.spec.containers[0].args}"];
-        let mut args: Vec<String> = serde_json::from_str(&shell::read_output(self.kubectl(TRACER).args(get))?)?;
+        let mut args: Vec<String> = serde_json::from_str(&kubectl.run(&get)?)?;
         args.retain(|arg| !arg.starts_with("--tape="));
         args.extend(has_tapes.then(|| "--tape=/tapes/$(NODE_NAME).tape".to_owned()));
         let patch = json!({ "spec": {
@@ -114,20 +100,21 @@ impl<'w> TestCluster<'w> {
                 },
             },
         } });
-        shell::read_output(self.kubectl(TRACER).args(["patch", "daemonset", TRACER, "--patch", &patch.to_string()]))?;
+        kubectl.run(&["patch", "daemonset", TRACER, "--patch", &patch.to_string()])?;
         let status = ["rollout", "status", "daemonset", TRACER, "--timeout=180s"];
-        shell::read_output(self.kubectl(TRACER).args(status)).map(drop)
+        kubectl.run(&status).map(drop)
     }
 
     /// Saves the logs of the daemons. Fails if one of them has restarted.
     pub fn check_daemons(&self) -> Result<()> {
+        let kubectl = self.kubectl.in_namespace(TRACER);
         let columns = "--output=custom-columns=POD:.metadata.name,RESTARTS:.status.containerStatuses[0].restartCount";
-        let pods = shell::read_output(self.kubectl(TRACER).args(["get", "pods", "--no-headers", columns]))?;
+        let pods = kubectl.run(&["get", "pods", "--no-headers", columns])?;
         let mut restarted = Vec::new();
         for line in pods.lines() {
             let [pod, restarts] = line.split_whitespace().collect::<Vec<_>>()[..] else { continue };
             let previous = (restarts != "0").then_some("--previous");
-            let log = shell::read_output(self.kubectl(TRACER).args(["logs", pod]).args(previous))?;
+            let log = kubectl.run(&[&["logs", pod], previous.as_slice()].concat())?;
             fs::write(self.out.join(format!("{pod}.log")), log).context("cannot save the log of a daemon")?;
             restarted.extend(previous.map(|_| pod));
         }

@@ -6,8 +6,8 @@ use std::process::Command;
 use crate::cluster::{TestCluster, poll};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
-use tracer_harness::shell;
 
+const NAMESPACE: &str = "istio-system";
 /// Each agent with its DaemonSet and the label of its pods.
 const AGENTS: [(&str, &str, &str); 2] =
     [("ztunnel", "ztunnel", "app=ztunnel"), ("istio-cni", "istio-cni-node", "k8s-app=istio-cni-node")];
@@ -18,15 +18,15 @@ pub(crate) struct NodeAgents<'a> {
     pub(crate) node: &'a str,
 }
 
-fn kubectl(cluster: &TestCluster<'_>, args: &[&str]) -> Result<String> {
-    shell::read_output(cluster.kubectl("istio-system").args(args))
-}
-
 /// Replaces the pods of an agent on all nodes, by a rolling update.
 pub(crate) fn roll_out(cluster: &TestCluster<'_>, agent: &str) -> Result<()> {
     let (_, daemon_set, _) = find_agent(agent)?;
-    kubectl(cluster, &["rollout", "restart", "daemonset", daemon_set])?;
-    kubectl(cluster, &["rollout", "status", "daemonset", daemon_set, "--timeout=180s"]).map(drop)
+    cluster.kubectl.in_namespace(NAMESPACE).run(&["rollout", "restart", "daemonset", daemon_set])?;
+    cluster
+        .kubectl
+        .in_namespace(NAMESPACE)
+        .run(&["rollout", "status", "daemonset", daemon_set, "--timeout=180s"])
+        .map(drop)
 }
 
 fn find_agent(name: &str) -> Result<(&'static str, &'static str, &'static str)> {
@@ -36,7 +36,14 @@ fn find_agent(name: &str) -> Result<(&'static str, &'static str, &'static str)> 
 impl NodeAgents<'_> {
     fn list_pods(&self, agent: &str) -> Result<Vec<Value>> {
         let (selector, node) = (find_agent(agent)?.2, format!("--field-selector=spec.nodeName={}", self.node));
-        let list = kubectl(self.cluster, &["get", "pods", "--selector", selector, &node, "--output=json"])?;
+        let list = self.cluster.kubectl.in_namespace(NAMESPACE).run(&[
+            "get",
+            "pods",
+            "--selector",
+            selector,
+            &node,
+            "--output=json",
+        ])?;
         Ok(serde_json::from_str::<Value>(&list)?["items"].as_array().cloned().unwrap_or_default())
     }
 
@@ -57,7 +64,12 @@ impl NodeAgents<'_> {
 
     /// Takes the agent's pod off the node. `ambient.yaml` of the lab keeps it off a node with this label.
     pub(crate) fn remove(&self, agent: &str) -> Result<()> {
-        kubectl(self.cluster, &["label", "node", self.node, &format!("without-{agent}=true")])?;
+        self.cluster.kubectl.in_namespace(NAMESPACE).run(&[
+            "label",
+            "node",
+            self.node,
+            &format!("without-{agent}=true"),
+        ])?;
         poll(&format!("the end of {agent}"), || Ok(self.list_pods(agent)?.is_empty()))
     }
 
@@ -76,10 +88,19 @@ impl NodeAgents<'_> {
     /// Brings back each agent that is missing or has been killed. ztunnel is ready only with istio-cni.
     pub(crate) fn restore(&self) -> Result<()> {
         for (agent, ..) in AGENTS.into_iter().rev() {
-            kubectl(self.cluster, &["label", "node", self.node, &format!("without-{agent}-")])?;
+            self.cluster.kubectl.in_namespace(NAMESPACE).run(&[
+                "label",
+                "node",
+                self.node,
+                &format!("without-{agent}-"),
+            ])?;
             for pod in self.list_pods(agent)? {
                 if pod["status"]["containerStatuses"][0]["lastState"]["terminated"].is_object() {
-                    kubectl(self.cluster, &["delete", "pod", pod["metadata"]["name"].as_str().unwrap_or_default()])?;
+                    self.cluster.kubectl.in_namespace(NAMESPACE).run(&[
+                        "delete",
+                        "pod",
+                        pod["metadata"]["name"].as_str().unwrap_or_default(),
+                    ])?;
                 }
             }
             let is_ready = |pod: &Value| pod["status"]["containerStatuses"][0]["ready"] == true;

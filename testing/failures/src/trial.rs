@@ -13,6 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use jiff::Timestamp;
 use regex::Regex;
 use serde_json::Value;
+use tracer_harness::kubectl::{Kubectl, join_commands};
 use tracer_harness::processes::ChildProcess;
 use tracer_harness::shell;
 use tracer_system::clock;
@@ -31,6 +32,8 @@ pub struct Trial<'a> {
     cluster: &'a TestCluster<'a>,
     scenario: &'a Scenario,
     namespace: String,
+    /// Runs in `namespace` and in `folder`.
+    kubectl: Kubectl,
     folder: PathBuf,
     healthy_seconds: u32,
     since: Timestamp,
@@ -43,7 +46,17 @@ impl<'a> Trial<'a> {
         let folder = cluster.out.join(&scenario.name);
         create_empty_folder(&folder)?;
         let namespace = format!("{}{}", scenario.name, cluster.suffix);
-        Ok(Self { cluster, scenario, namespace, folder, healthy_seconds, since: clock::wall(), until: OnceCell::new() })
+        let kubectl = cluster.kubectl.in_namespace(&namespace).in_folder(&folder);
+        Ok(Self {
+            cluster,
+            scenario,
+            namespace,
+            kubectl,
+            folder,
+            healthy_seconds,
+            since: clock::wall(),
+            until: OnceCell::new(),
+        })
     }
 
     /// Starts the pods and follows the steps. Fails if the scenario's failure did not happen. Returns the scenario's part
@@ -60,7 +73,7 @@ impl<'a> Trial<'a> {
         clients.iter_mut().try_for_each(wait_for_client)?;
         wait_seconds(VERDICT_SECONDS);
         self.until.get_or_init(clock::wall);
-        self.write("pods.json", &self.kubectl(&["get", "pods", "--output=json"])?)?;
+        self.write("pods.json", &self.kubectl.run(&["get", "pods", "--output=json"])?)?;
         let time = start..=clock::ktime().0;
         Ok((
             TapePart { name: self.scenario.name.clone(), namespace: self.namespace.clone(), time },
@@ -112,15 +125,14 @@ impl<'a> Trial<'a> {
     /// Runs the commands that `why` prints for the first problem of the subject.
     fn paste_fix(&self, subject: &str) -> Result<()> {
         wait_seconds(PUSH_SECONDS);
-        self.paste(&self.ask_about(subject)?["troubles"][0]["commands"])
+        self.follow_advice(&self.ask_about(subject)?["troubles"][0])
     }
 
-    fn paste(&self, commands: &Value) -> Result<()> {
-        let commands = commands.as_array().into_iter().flatten().filter_map(Value::as_str);
-        let script = commands.collect::<Vec<_>>().join("\n");
-        ensure!(!script.is_empty(), "the answer has no commands");
+    /// Pastes the commands of an answer, and waits until the proxies have the change.
+    fn follow_advice(&self, answer: &Value) -> Result<()> {
+        let script = join_commands(answer)?;
         self.write("fix.sh", &script)?;
-        shell::read_output(self.cluster.shell()?.args(["-e", "-c", &script]))?;
+        self.kubectl.paste(&script)?;
         wait_seconds(PUSH_SECONDS);
         Ok(())
     }
@@ -128,8 +140,7 @@ impl<'a> Trial<'a> {
     /// Starts the gateway, and follows its log.
     fn start_gateway(&self, gateway: &GatewayCase) -> Result<ChildProcess> {
         shell::run(Command::new(self.cluster.programs().join("app")).arg("certificate").arg(&self.folder))?;
-        let mut create = self.command(&["create", "secret", "tls", "shop", "--cert=tls.crt", "--key=tls.key"]);
-        shell::read_output(create.current_dir(&self.folder))?;
+        self.kubectl.run(&["create", "secret", "tls", "shop", "--cert=tls.crt", "--key=tls.key"])?;
         let node = if gateway.beside_client { &self.cluster.client_node } else { &self.cluster.server_node };
         self.apply("gateway", &gateway.objects(node)?)?;
         self.wait_until_ready("gateway")?;
@@ -147,16 +158,16 @@ impl<'a> Trial<'a> {
         self.apply("waypoint", &serde_saphyr::from_str(&include_str!("../waypoint.yaml").replace("@NODE@", node))?)?;
         if side != "nowhere" {
             let programmed = "--for=condition=Programmed";
-            self.kubectl(&["wait", programmed, "gateways.gateway.networking.k8s.io/waypoint", "--timeout=240s"])?;
+            self.kubectl.run(&["wait", programmed, "gateways.gateway.networking.k8s.io/waypoint", "--timeout=240s"])?;
         }
-        self.kubectl(&["label", "service", "server", "istio.io/use-waypoint=waypoint"])?;
+        self.kubectl.run(&["label", "service", "server", "istio.io/use-waypoint=waypoint"])?;
         wait_seconds(PUSH_SECONDS);
         Ok(())
     }
 
     fn restart_without_cni(&self, side: &str) -> Result<()> {
         let read = |field: &str| {
-            self.kubectl(&[
+            self.kubectl.run(&[
                 "get",
                 "pods",
                 &format!("--selector=app={side}"),
@@ -188,19 +199,19 @@ impl<'a> Trial<'a> {
         let is_right = if way == "safe" { status.success() } else { answer["effects"]["breaks"].as_u64() > Some(0) };
         ensure!(is_right, "`impact` ended with {status}: {}", answer["summary"]);
         if way == "by-commands" {
-            self.paste(&answer["migration"]["commands"])?;
+            self.follow_advice(&answer["migration"])?;
         } else {
-            self.kubectl(&[
+            self.kubectl.run(&[
                 "label",
                 "namespace",
                 &self.namespace,
                 "istio-injection-",
                 "istio.io/dataplane-mode=ambient",
             ])?;
-            self.kubectl(&["rollout", "restart", "deployment"])?;
+            self.kubectl.run(&["rollout", "restart", "deployment"])?;
         }
         poll("the end of the sidecars", || {
-            Ok(self.kubectl(&["get", "pods", "--selector=security.istio.io/tlsMode", "--output=name"])?.is_empty())
+            Ok(self.kubectl.run(&["get", "pods", "--selector=security.istio.io/tlsMode", "--output=name"])?.is_empty())
         })?;
         wait_seconds(PUSH_SECONDS);
         Ok(())
@@ -235,7 +246,7 @@ impl<'a> Trial<'a> {
                 }
             }
             ["read-client-log"] => poll("the client's summary", || {
-                let log = self.kubectl(&["logs", "deployment/client", "--container=app"])?;
+                let log = self.kubectl.run(&["logs", "deployment/client", "--container=app"])?;
                 wait_seconds(2);
                 self.write(CLIENT_OUTPUT, &log).map(|()| log.contains(" failed="))
             })?,
@@ -246,7 +257,7 @@ impl<'a> Trial<'a> {
             ["roll-out", agent] => node_agents::roll_out(self.cluster, agent)?,
             ["restart-without-cni", side] => self.restart_without_cni(side)?,
             ["migrate", way] => self.migrate(way)?,
-            ["kubectl", ref args @ ..] => drop(self.kubectl(args)?),
+            ["kubectl", ref args @ ..] => drop(self.kubectl.run(args)?),
             ["sleep", seconds] => wait_seconds(seconds.parse()?),
             _ => bail!("README.md has no such step"),
         }
@@ -278,17 +289,16 @@ impl<'a> Trial<'a> {
         let file = format!("{name}.json");
         let text = self.fill_in(&object.to_string()).replace("@PROGRAMS@", &programs);
         self.write(&file, &text)?;
-        shell::read_output(self.command(&["create", "--validate=false", "--filename"]).arg(self.folder.join(file)))
-            .map(drop)
+        self.kubectl.run(&["create", "--validate=false", "--filename", &file]).map(drop)
     }
 
     fn replace_server(&self) -> Result<()> {
-        self.kubectl(&["rollout", "restart", "deployment/server"])?;
+        self.kubectl.run(&["rollout", "restart", "deployment/server"])?;
         self.wait_until_ready("server")
     }
 
     fn wait_until_ready(&self, side: &str) -> Result<()> {
-        self.kubectl(&["rollout", "status", "deployment", side, "--timeout=240s"]).map(drop)
+        self.kubectl.run(&["rollout", "status", "deployment", side, "--timeout=240s"]).map(drop)
     }
 
     fn start_client(&self, args: &[&str]) -> Result<ChildProcess> {
@@ -298,26 +308,16 @@ impl<'a> Trial<'a> {
 
     fn run_in_tap(&self, side: &str, program: &str, args: &[&str]) -> Result<()> {
         let exec = ["exec", &format!("deployment/{side}"), "--container=tap", "--", program];
-        self.kubectl(&[&exec, args].concat()).map(drop)
+        self.kubectl.run(&[&exec, args].concat()).map(drop)
     }
 
     /// Starts kubectl, which appends its output to a file.
     fn start_writing(&self, file: &str, args: &[&str]) -> Result<ChildProcess> {
         let output = File::options().create(true).append(true).open(self.folder.join(file));
         let output = output.with_context(|| format!("cannot open {file}"))?;
-        let mut kubectl = self.command(args);
+        let mut kubectl = self.kubectl.command(args);
         kubectl.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
         ChildProcess::start(kubectl)
-    }
-
-    fn kubectl(&self, args: &[&str]) -> Result<String> {
-        shell::read_output(&mut self.command(args))
-    }
-
-    fn command(&self, args: &[&str]) -> Command {
-        let mut kubectl = self.cluster.kubectl(&self.namespace);
-        kubectl.args(args);
-        kubectl
     }
 
     fn read(&self, file: &str) -> String {
@@ -331,7 +331,7 @@ impl<'a> Trial<'a> {
 
 impl Drop for Trial<'_> {
     fn drop(&mut self) {
-        if let Err(error) = self.kubectl(&["delete", "namespace", &self.namespace, "--wait=false"]) {
+        if let Err(error) = self.kubectl.run(&["delete", "namespace", &self.namespace, "--wait=false"]) {
             eprintln!("warning: the namespace {} remains: {error:#}", self.namespace);
         }
         for side in ["client", "server"].into_iter().filter(|_| self.scenario.alone) {

@@ -5,6 +5,7 @@
 //! change in them never recompiles xtask.
 
 pub mod istio_files;
+pub mod kubectl;
 pub mod processes;
 pub mod shell;
 pub mod tally;

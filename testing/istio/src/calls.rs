@@ -216,7 +216,7 @@ fn log_agrees([class, reason, _]: [&str; 3], log: &str) -> bool {
 /// - `service:search/es` for a Service
 /// - `node` for the node
 fn list_addresses(mesh: &IstioMesh<'_>) -> Result<Addresses> {
-    let list: Value = serde_json::from_str(&mesh.kubectl(&["get", "pods", "-A", "-o", "json"])?)?;
+    let list: Value = serde_json::from_str(&mesh.kubectl.run(&["get", "pods", "-A", "-o", "json"])?)?;
     let mut pods = HashMap::new();
     for pod in list["items"].as_array().context("kubectl lists no pods")? {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -228,7 +228,7 @@ fn list_addresses(mesh: &IstioMesh<'_>) -> Result<Addresses> {
         let node = (text(&pod["spec"]["nodeName"]), text(&pod["status"]["hostIP"]));
         pods.entry("node".to_owned()).or_insert(node);
     }
-    let list: Value = serde_json::from_str(&mesh.kubectl(&["get", "services", "-A", "-o", "json"])?)?;
+    let list: Value = serde_json::from_str(&mesh.kubectl.run(&["get", "services", "-A", "-o", "json"])?)?;
     for service in list["items"].as_array().context("kubectl lists no Services")? {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (name, namespace) = (text(&service["metadata"]["name"]), text(&service["metadata"]["namespace"]));
@@ -251,7 +251,7 @@ fn make_calls(
         let (name, _) = pods.get(client).with_context(|| format!("no pod {client}"))?;
         let namespace = client.split('/').next().unwrap_or_default();
         let exec = ["exec", "-i", "-n", namespace, name, "-c", "app", "--", "/app", "call"];
-        let mut exec = mesh.kubectl_command(&exec).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let mut exec = mesh.kubectl.command(&exec).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let mut input = exec.stdin.take().context("the stdin of kubectl is not a pipe")?;
         for call in calls.iter().filter(|call| call.from == client) {
             let (host, port) = call.to.rsplit_once(':').with_context(|| format!("{} has no port", call.to))?;
@@ -305,7 +305,7 @@ fn find_access_log(
     let (name, _) = pods.get(&call.from).with_context(|| format!("no pod {}", call.from))?;
     let namespace = call.from.split('/').next().unwrap_or_default();
     let command = ["logs", "-n", namespace, name, "--all-containers", "--tail=2000"];
-    let text = mesh.kubectl(&command)?;
+    let text = mesh.kubectl.run(&command)?;
     Ok(text.lines().find(|line| line.contains(&format!(" {} ", answer.local))).map(str::to_owned))
 }
 

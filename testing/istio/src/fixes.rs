@@ -2,8 +2,6 @@
 //! must succeed. The fix may change only the objects that its commands name. Afterwards, the test reverts the fix.
 
 use std::collections::BTreeMap;
-use std::io::Write;
-use std::process::Stdio;
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
@@ -42,7 +40,7 @@ pub(crate) fn check_fix(
     for command in
         commands.iter().filter(|command| !command.starts_with("sleep ") && !command.starts_with("kubectl rollout "))
     {
-        if let Err(error) = mesh.run_in_shell(command) {
+        if let Err(error) = mesh.kubectl.paste(command) {
             restore_objects(mesh, &before, &read_objects(mesh)?)?;
             return Ok(Some(Err(format!("the printed fix cannot be applied: {error:#}"))));
         }
@@ -102,7 +100,7 @@ fn find_lost_field(old: &Value, new: &Value, path: &str) -> Option<String> {
 }
 
 fn read_objects(mesh: &IstioMesh<'_>) -> Result<ObjectMap> {
-    let list: Value = serde_json::from_str(&mesh.kubectl(&["get", KINDS, "-A", "-o", "json"])?)?;
+    let list: Value = serde_json::from_str(&mesh.kubectl.run(&["get", KINDS, "-A", "-o", "json"])?)?;
     let mut objects = ObjectMap::new();
     for object in list["items"].as_array().context("kubectl lists nothing")? {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -123,15 +121,10 @@ fn read_objects(mesh: &IstioMesh<'_>) -> Result<ObjectMap> {
 fn restore_objects(mesh: &IstioMesh<'_>, before: &ObjectMap, after: &ObjectMap) -> Result<()> {
     for ([kind, namespace, name], new) in after {
         match before.get(&[kind.clone(), namespace.clone(), name.clone()]) {
-            None => drop(mesh.kubectl(&["delete", kind, name, "-n", namespace])?),
+            None => drop(mesh.kubectl.run(&["delete", kind, name, "-n", namespace])?),
             Some(old) if old != new && kind != "Pod" => {
-                let mut replace = mesh.kubectl_command(&["replace", "-f", "-"]);
-                let mut replace = replace.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
-                write!(replace.stdin.take().context("the stdin of kubectl is not a pipe")?, "{old}")
-                    .context("cannot write to kubectl")?;
-                if !replace.wait()?.success() {
-                    bail!("cannot restore {kind} {namespace}/{name}");
-                }
+                let replaced = mesh.kubectl.run_with_input(&["replace", "-f", "-"], &old.to_string());
+                replaced.with_context(|| format!("cannot restore {kind} {namespace}/{name}"))?;
             }
             Some(_) => {}
         }

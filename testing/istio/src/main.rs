@@ -50,7 +50,7 @@ impl ClusterArgs {
             (_, true) => Installation::Ambient,
             _ => Installation::Plain,
         };
-        IstioMesh::new(workspace, self.kubeconfig, installation)
+        IstioMesh::new(workspace, &self.kubeconfig, installation)
     }
 }
 

@@ -1,12 +1,12 @@
 //! Runs commands on a cluster with a real Istio.
 
 use std::fs;
-use std::io::Write;
-use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::path::Path;
+use std::process::Command;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use tracer_harness::istio_files::{istio_folder, source_folder};
+use tracer_harness::kubectl::Kubectl;
 use tracer_harness::shell;
 use tracer_harness::workspace::Workspace;
 
@@ -14,7 +14,8 @@ use tracer_harness::workspace::Workspace;
 pub(crate) struct IstioMesh<'w> {
     pub(crate) workspace: &'w Workspace,
     pub(crate) installation: Installation,
-    kubeconfig: PathBuf,
+    /// Runs in the folder `files`.
+    pub(crate) kubectl: Kubectl,
     /// The files of `testing/lab/istio`, with the names of the installation.
     files: tempfile::TempDir,
 }
@@ -62,7 +63,7 @@ const LIST_WORKLOADS: [&str; 6] = [
 ];
 
 impl<'w> IstioMesh<'w> {
-    pub(crate) fn new(workspace: &'w Workspace, kubeconfig: PathBuf, installation: Installation) -> Result<Self> {
+    pub(crate) fn new(workspace: &'w Workspace, kubeconfig: &Path, installation: Installation) -> Result<Self> {
         let files = tempfile::tempdir().context("cannot create a temporary folder")?;
         for entry in fs::read_dir(source_folder(workspace)).context("cannot list the files of the lab")? {
             let entry = entry?;
@@ -73,7 +74,8 @@ impl<'w> IstioMesh<'w> {
                 )?;
             }
         }
-        Ok(Self { workspace, installation, kubeconfig: std::path::absolute(kubeconfig)?, files })
+        let kubectl = Kubectl::new(workspace, kubeconfig)?.in_folder(files.path());
+        Ok(Self { workspace, installation, kubectl, files })
     }
 
     pub(crate) fn read_file(&self, name: &str) -> Result<String> {
@@ -82,54 +84,20 @@ impl<'w> IstioMesh<'w> {
 
     /// Returns a command for the `mesh-tracer` on this machine, as a user runs it beside kubectl.
     pub(crate) fn client(&self) -> Result<Command> {
-        let mut client = Command::new(std::env::current_exe()?.with_file_name("mesh-tracer"));
-        client.env("KUBECONFIG", &self.kubeconfig);
-        Ok(client)
-    }
-
-    /// Runs kubectl and returns its output.
-    pub(crate) fn kubectl(&self, args: &[&str]) -> Result<String> {
-        shell::read_output(&mut self.kubectl_command(args))
-    }
-
-    pub(crate) fn kubectl_command(&self, args: &[&str]) -> Command {
-        let mut kubectl = Command::new(self.workspace.tools().join("kubernetes/bin/kubectl"));
-        kubectl.env("KUBECONFIG", &self.kubeconfig).current_dir(self.files.path()).args(args);
-        kubectl
-    }
-
-    /// Runs a command that mesh-tracer printed, as if a user had pasted it into a shell.
-    pub(crate) fn run_in_shell(&self, line: &str) -> Result<()> {
-        let kubectl = self.workspace.tools().join("kubernetes/bin");
-        let path = std::env::join_paths([kubectl].into_iter().chain(shell::search_path()))?;
-        let mut shell = Command::new("sh");
-        shell.args(["-ec", line]).env("KUBECONFIG", &self.kubeconfig).env("PATH", path);
-        shell::read_output(&mut shell).map(drop)
+        Ok(self.kubectl.client(std::env::current_exe()?.with_file_name("mesh-tracer")))
     }
 
     pub(crate) fn istioctl(&self, args: &[&str]) -> Result<()> {
-        let mut istioctl = Command::new(istio_folder(self.workspace).join("bin/istioctl"));
-        istioctl.env("KUBECONFIG", &self.kubeconfig).current_dir(self.files.path()).args(args);
+        let mut istioctl = self.kubectl.client(istio_folder(self.workspace).join("bin/istioctl"));
+        istioctl.current_dir(self.files.path()).args(args);
         shell::read_output(&mut istioctl).map(drop)
     }
 
-    pub(crate) fn apply(&self, file: &str) -> Result<()> {
-        self.kubectl(&["apply", "-f", file]).map(drop)
-    }
-
-    pub(crate) fn apply_text(&self, manifests: &str) -> Result<()> {
-        let mut apply =
-            self.kubectl_command(&["apply", "-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
-        apply.stdin.take().context("the stdin of kubectl is not a pipe")?.write_all(manifests.as_bytes())?;
-        ensure!(apply.wait()?.success(), "kubectl did not apply the manifests");
-        Ok(())
-    }
-
     pub(crate) fn wait_until_ready(&self) -> Result<()> {
-        for line in self.kubectl(&LIST_WORKLOADS)?.lines() {
+        for line in self.kubectl.run(&LIST_WORKLOADS)?.lines() {
             let [kind, name, namespace] = line.split_whitespace().collect::<Vec<_>>()[..] else { continue };
             let object = format!("{kind}/{name}");
-            self.kubectl(&["rollout", "status", &object, "-n", namespace, "--timeout=180s"])?;
+            self.kubectl.run(&["rollout", "status", &object, "-n", namespace, "--timeout=180s"])?;
         }
         Ok(())
     }

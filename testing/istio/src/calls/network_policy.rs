@@ -5,6 +5,7 @@ mod enforcer;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
+use tracer_harness::kubectl::join_commands;
 use tracer_harness::processes::pause;
 
 use super::{Addresses, ExpectedCall, MAX_POLLS, is_success, list_addresses, make_calls, read_records, verdict_of};
@@ -31,17 +32,17 @@ struct PolicyTest<'m> {
 
 /// Runs the test in a namespace of its own, which it deletes afterwards.
 pub(crate) fn check_network_policies(mesh: &IstioMesh<'_>) -> Result<String> {
-    mesh.apply("network-policy.yaml")?;
+    mesh.kubectl.apply_file("network-policy.yaml")?;
     let mut test = PolicyTest { mesh, enforcer: Enforcer::new(mesh, NAMESPACE), addresses: Addresses::new() };
     let result = test.run();
     test.enforcer.stop()?;
-    mesh.kubectl(&["delete", "namespace", NAMESPACE])?;
+    mesh.kubectl.run(&["delete", "namespace", NAMESPACE])?;
     result.map(|()| "enforced with the lab's own drop rules".to_owned())
 }
 
 impl PolicyTest<'_> {
     fn run(&mut self) -> Result<()> {
-        self.mesh.kubectl(&["rollout", "status", "deployments", "-n", NAMESPACE, "--timeout=180s"])?;
+        self.mesh.kubectl.run(&["rollout", "status", "deployments", "-n", NAMESPACE, "--timeout=180s"])?;
         self.addresses = list_addresses(self.mesh)?;
         let calls: Vec<ExpectedCall> = CALLS.lines().filter_map(ExpectedCall::parse).collect();
         let [fixed, other_port, other_client, unseen] = &calls[..] else { bail!("CALLS lacks a call") };
@@ -50,19 +51,19 @@ impl PolicyTest<'_> {
 
         self.enforcer.enforce()?;
         let flow = self.check_drops(&denied, POLICY)?;
-        self.paste(&self.ask(&["explain", "--kube", &flow, "-o=json"])?)?;
+        self.apply_policies(&self.ask(&["explain", "--kube", &flow, "-o=json"])?)?;
         self.wait_until_working(&[fixed]).context("after the printed fix")?;
         self.check_drops(&[other_port, other_client], POLICY).context("after the fix for another call")?;
 
-        self.mesh.kubectl(&["delete", "networkpolicies", "--all", "-n", NAMESPACE])?;
+        self.mesh.kubectl.run(&["delete", "networkpolicies", "--all", "-n", NAMESPACE])?;
         self.enforcer.enforce()?;
         self.wait_until_working(&denied).context("without policies")?;
-        self.paste(&self.ask(&["impact", "-A", "--network-policies", NAMESPACE, "-o=json"])?)?;
+        self.apply_policies(&self.ask(&["impact", "-A", "--network-policies", NAMESPACE, "-o=json"])?)?;
         ensure!(self.find_failing(&denied)?.is_empty(), "the proposed policies deny a call that was seen");
         self.check_drops(&[unseen], "default-deny").context("with the proposed policies")?;
 
         self.enforcer.stop()?;
-        self.mesh.kubectl(&["delete", "networkpolicy", "plain-allow", "-n", NAMESPACE])?;
+        self.mesh.kubectl.run(&["delete", "networkpolicy", "plain-allow", "-n", NAMESPACE])?;
         self.check_without_enforcement(other_client)
     }
 
@@ -134,11 +135,8 @@ impl PolicyTest<'_> {
     }
 
     /// Runs the commands of an answer, and enforces the resulting policies.
-    fn paste(&mut self, answer: &Value) -> Result<()> {
-        let commands = answer["commands"].as_array().filter(|commands| !commands.is_empty());
-        for command in commands.with_context(|| format!("the answer has no commands: {answer}"))? {
-            self.mesh.run_in_shell(command.as_str().context("a command is no string")?)?;
-        }
+    fn apply_policies(&mut self, answer: &Value) -> Result<()> {
+        self.mesh.kubectl.paste(&join_commands(answer)?)?;
         self.enforcer.enforce()
     }
 }

@@ -11,10 +11,10 @@ use crate::mesh::IstioMesh;
 /// Returns the records of all daemons, without merging them.
 pub(super) fn read_all_records(mesh: &IstioMesh<'_>) -> Result<Vec<Value>> {
     let mut records = Vec::new();
-    for pod in mesh.kubectl(&["get", "pods", "-n", "mesh-tracer", "-o", "name"])?.lines() {
+    for pod in mesh.kubectl.run(&["get", "pods", "-n", "mesh-tracer", "-o", "name"])?.lines() {
         let observe =
             ["exec", "-n", "mesh-tracer", pod, "--", "mesh-tracer", "observe", "--all", "--since=1h", "-o=json"];
-        for line in mesh.kubectl(&observe)?.lines() {
+        for line in mesh.kubectl.run(&observe)?.lines() {
             records.push(serde_json::from_str(line).context("the record of mesh-tracer is not JSON")?);
         }
     }
@@ -24,7 +24,7 @@ pub(super) fn read_all_records(mesh: &IstioMesh<'_>) -> Result<Vec<Value>> {
 /// Checks all records since the start of the daemons: the side that a node reports must be a pod of this node. Also checks
 /// that the destination's node does not contradict the source's node about a call.
 pub(super) fn check_reporters(mesh: &IstioMesh<'_>, answers: &HashMap<String, ClientAnswer>) -> Result<String> {
-    let pods: Value = serde_json::from_str(&mesh.kubectl(&["get", "pods", "-A", "-o", "json"])?)?;
+    let pods: Value = serde_json::from_str(&mesh.kubectl.run(&["get", "pods", "-A", "-o", "json"])?)?;
     let pods = pods["items"].as_array().context("kubectl lists no pods")?;
     let records: Vec<Value> = read_all_records(mesh)?.into_iter().filter(|line| line["reporter"].is_string()).collect();
     let mut faults = Vec::new();

@@ -33,7 +33,7 @@ pub(super) fn check_strict_plan(
 ) -> Result<Result<usize, String>> {
     let permissive = r#"{"spec":{"mtls":{"mode":"PERMISSIVE"}}}"#;
     let root = mesh.installation.namespace();
-    mesh.kubectl(&["patch", "peerauthentication/default", "-n", root, "--type=merge", "-p", permissive])?;
+    mesh.kubectl.run(&["patch", "peerauthentication/default", "-n", root, "--type=merge", "-p", permissive])?;
     let working = wait_for_plaintext(mesh, calls, addresses)?;
     // Ignore the exit status: it is 1 if the policies need exceptions.
     let output = mesh.client()?.args(["impact", "-A", "--strict", "-o", "json"]).output()?;
@@ -60,7 +60,7 @@ pub(super) fn check_strict_plan(
     let failed = call_during(mesh, &working, addresses, || {
         // Each call opens a new connection, so the test keeps the clients' pods.
         for command in commands.iter().filter(|command| !command.starts_with("kubectl rollout restart ")) {
-            mesh.run_in_shell(command).with_context(|| format!("cannot apply a proposed policy: {command}"))?;
+            mesh.kubectl.paste(command).with_context(|| format!("cannot apply a proposed policy: {command}"))?;
         }
         wait_for_strict(mesh, addresses).with_context(|| format!("after these policies: {commands:?}"))?;
         wait_for_replacement();

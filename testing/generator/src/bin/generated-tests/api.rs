@@ -3,8 +3,8 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::Path;
+use std::process::Stdio;
 use std::thread;
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 use tempfile::TempDir;
 use tracer_generator::case::{items, text};
-use tracer_harness::processes::{ChildProcess, command_with_death_signal};
+use tracer_harness::kubectl::Kubectl;
+use tracer_harness::processes::ChildProcess;
 use tracer_harness::shell;
 use tracer_harness::workspace::Workspace;
 
@@ -22,26 +23,19 @@ const MAX_WAIT_SECONDS: f64 = 120.0;
 pub(crate) struct ApiServer {
     _proxy: ChildProcess,
     folder: TempDir,
-    kubectl: PathBuf,
-    pub(crate) kubeconfig: PathBuf,
+    pub(crate) kubectl: Kubectl,
 }
 
 impl ApiServer {
     pub(crate) fn connect(workspace: &Workspace, kubeconfig: &Path) -> Result<Self> {
-        let (kubectl, folder) = (workspace.tools().join("kubernetes/bin/kubectl"), tempfile::tempdir()?);
-        let mut proxy = command_with_death_signal(&kubectl);
-        proxy.env("KUBECONFIG", kubeconfig).args(["proxy", "--unix-socket"]).arg(folder.path().join("api"));
+        let (kubectl, folder) = (Kubectl::new(workspace, kubeconfig)?, tempfile::tempdir()?);
+        let mut proxy = kubectl.background_command(&["proxy", "--unix-socket"]);
+        proxy.arg(folder.path().join("api"));
         proxy.stdout(Stdio::null()).stderr(Stdio::null());
-        let api = Self { _proxy: ChildProcess::start(proxy)?, folder, kubectl, kubeconfig: kubeconfig.to_owned() };
+        let api = Self { _proxy: ChildProcess::start(proxy)?, folder, kubectl };
         wait_for("`kubectl proxy`", || Ok(UnixStream::connect(api.folder.path().join("api")).ok()))?;
         api.get("/version")?;
         Ok(api)
-    }
-
-    pub(crate) fn kubectl(&self) -> Command {
-        let mut kubectl = command_with_death_signal(&self.kubectl);
-        kubectl.env("KUBECONFIG", &self.kubeconfig);
-        kubectl
     }
 
     /// Sends a request, and returns the status and the stream of the body.

@@ -31,18 +31,8 @@ pub(crate) struct CallResult {
 impl Client {
     pub(crate) fn start(api: &ApiServer, pod: &str) -> Result<Self> {
         let (namespace, name) = pod.split_once('/').with_context(|| format!("{pod} is not NAMESPACE/POD"))?;
-        let mut exec = api.kubectl();
-        exec.args([
-            "exec",
-            "--stdin",
-            "--namespace",
-            namespace,
-            name,
-            "--container=app",
-            "--",
-            "/programs/app",
-            "call",
-        ]);
+        let args = ["exec", "--stdin", name, "--container=app", "--", "/programs/app", "call"];
+        let mut exec = api.kubectl.in_namespace(namespace).background_command(&args);
         exec.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = ChildProcess::start(exec)?;
         let (stdin, stdout) =

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
@@ -10,6 +9,7 @@ use tracer_generator::case::{items, text};
 use tracer_generator::judge::Grade;
 use tracer_generator::recording::RecordedCase;
 use tracer_generator::why::{find_record, grade_record, has_visible_failure};
+use tracer_harness::kubectl::Kubectl;
 use tracer_harness::shell;
 
 use crate::api::{ApiServer, wait_for};
@@ -24,26 +24,22 @@ pub(crate) fn stop_folding(api: &ApiServer) -> Result<()> {
     let all = items(&daemons["spec"]["template"]["spec"]["containers"][0]["args"]);
     let args: Vec<_> = all.iter().filter(|arg| !text(arg).starts_with("--journal-fold=")).collect();
     let patch = json!([{ "op": "replace", "path": "/spec/template/spec/containers/0/args", "value": args }]);
-    let run = |verb: &[&str], flags: &[&str]| {
-        shell::read_output(
-            api.kubectl().args(verb).args(["daemonset/mesh-tracer", "--namespace=mesh-tracer"]).args(flags),
-        )
-    };
-    run(&["patch"], &["--type=json", "--patch", &patch.to_string()])?;
-    run(&["rollout", "status"], &["--timeout=180s"]).map(drop)
+    let kubectl = api.kubectl.in_namespace("mesh-tracer");
+    kubectl.run(&["patch", "daemonset/mesh-tracer", "--type=json", "--patch", &patch.to_string()])?;
+    kubectl.run(&["rollout", "status", "daemonset/mesh-tracer", "--timeout=180s"]).map(drop)
 }
 
 /// Waits for the record of each call, and then asks `why` about each client. Returns each call's grade and record.
 pub(crate) fn grade_calls(
     program: &Path,
-    kubeconfig: &Path,
+    kubectl: &Kubectl,
     case: &RecordedCase,
     results: &[CallResult],
 ) -> Result<Vec<(Grade, Value)>> {
     let since = &results.first().context("the case has no call")?.start;
     let ask = |args: &[&str]| {
-        let mut command = Command::new(program);
-        command.env("KUBECONFIG", kubeconfig).args(args).args(["--all-nodes", "--output=json", "--since", since]);
+        let mut command = kubectl.client(program);
+        command.args(args).args(["--all-nodes", "--output=json", "--since", since]);
         let output = shell::read_output(&mut command)?;
         anyhow::Ok(serde_json::Deserializer::from_str(&output).into_iter().collect::<Result<Vec<Value>, _>>()?)
     };

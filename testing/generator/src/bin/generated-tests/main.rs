@@ -22,6 +22,7 @@ use tracer_generator::explain::{Explainer, MAX_GAP_PERCENT, Score};
 use tracer_generator::judge::Grade;
 use tracer_generator::recording::{RecordedCase, Recording};
 use tracer_generator::shrink::shrink_objects;
+use tracer_generator::why::{MAX_OPEN_PERCENT, OpenVerdicts};
 use tracer_harness::shell;
 use tracer_harness::tally::Tally;
 use tracer_harness::workspace::Workspace;
@@ -93,6 +94,7 @@ struct Report<'a> {
     explain: Score,
     url: Score,
     why: Score,
+    verdicts: OpenVerdicts,
 }
 
 fn main() -> ExitCode {
@@ -113,6 +115,7 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
         explain: Score::default(),
         url: Score::default(),
         why: Score::default(),
+        verdicts: OpenVerdicts::default(),
     };
     if options.replay.is_empty() {
         run_on_cluster(workspace, &target.join("generated/programs"), program, &mut report)?;
@@ -129,6 +132,11 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
     let score = report.explain;
     if report.why.calls() > 0 {
         println!("why: {}", report.why);
+        report.tally.run_item(&format!("at most {MAX_OPEN_PERCENT} % of the records leave the verdict open"), || {
+            let share = format!("{} of {}", report.verdicts.open, report.verdicts.calls);
+            ensure!(report.verdicts.is_within_limit(), "{share}");
+            Ok(share)
+        });
     }
     println!(
         "explain by URL: {}\nexplain: {score}\ndisagreements and gaps are in {}",
@@ -173,7 +181,7 @@ fn run_on_cluster(workspace: &Workspace, programs: &Path, program: PathBuf, repo
         match stage.perform(&case).with_context(|| format!("cannot run the case of {}", case.origin))? {
             Performance::Done(recorded, results) => {
                 if !options.without_why {
-                    let graded = daemons::grade_calls(&explainer.program, &api.kubeconfig, &recorded, &results)?;
+                    let graded = daemons::grade_calls(&explainer.program, &api.kubectl, &recorded, &results)?;
                     report.add_records(&explainer, &recorded, graded)?;
                 }
                 if let Some(index) = report.add_case(&explainer, &recorded)? {
@@ -254,6 +262,7 @@ impl Report<'_> {
     ) -> Result<()> {
         let (grades, records): (Vec<_>, Vec<_>) = graded.into_iter().unzip();
         self.why.add(&grades);
+        case.calls.iter().zip(&records).for_each(|((_, truth), record)| self.verdicts.add(truth, record));
         let saved = self.add_grades("why", explainer, case, &grades)?;
         saved
             .iter()

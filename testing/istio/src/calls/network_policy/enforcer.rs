@@ -48,14 +48,15 @@ impl<'m> Enforcer<'m> {
     }
 
     fn list(&self, kind: &str) -> Result<Vec<Value>> {
-        let list: Value = serde_json::from_str(&self.mesh.kubectl(&["get", kind, "-n", self.namespace, "-o=json"])?)?;
+        let list: Value =
+            serde_json::from_str(&self.mesh.kubectl.run(&["get", kind, "-n", self.namespace, "-o=json"])?)?;
         Ok(items(&list["items"]).to_vec())
     }
 
     /// Empties `CHAIN` on a node, and runs these lines of `iptables-restore` there.
     fn restore(&self, node: &str, lines: &str) -> Result<()> {
         let image = ["get", "pods", "-n", self.namespace, "-o=jsonpath={..image}"];
-        let images = self.mesh.kubectl(&image)?;
+        let images = self.mesh.kubectl.run(&image)?;
         let image =
             images.split_whitespace().find(|image| image.contains("proxyv2")).context("no pod has a sidecar")?;
         let file = json!({"path": "rules", "fieldRef": {"fieldPath": "metadata.annotations['rules']"}});
@@ -76,8 +77,8 @@ impl<'m> Enforcer<'m> {
                 }],
             },
         });
-        self.mesh.apply_text(&pod.to_string())?;
-        let kubectl = |args: &[&str]| self.mesh.kubectl(&[args, &["pod/enforcer", "-n", self.namespace]].concat());
+        self.mesh.kubectl.apply_text(&pod.to_string())?;
+        let kubectl = |args: &[&str]| self.mesh.kubectl.run(&[args, &["pod/enforcer", "-n", self.namespace]].concat());
         let result = kubectl(&["wait", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=120s"]);
         let result = result.with_context(|| format!("iptables failed: {}", kubectl(&["logs"]).unwrap_or_default()));
         kubectl(&["delete"]).and(result).map(drop)
