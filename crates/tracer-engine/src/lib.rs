@@ -242,6 +242,14 @@ impl Engine {
 
     /// Applies an input and emits the records that result from it.
     pub fn handle(&mut self, input: Input, emit: &mut impl FnMut(Record)) {
+        // Between two inputs, the daemon reads the index too, for example to answer a question. A tape lacks these
+        // look-ups, so they must neither add to the engine's requests nor take any away.
+        self.index.take_requests();
+        self.apply_input(input, emit);
+        self.missing_facts.defer(self.index.take_requests());
+    }
+
+    fn apply_input(&mut self, input: Input, emit: &mut impl FnMut(Record)) {
         match input {
             Input::Socket(mut event) => {
                 // First classify the flows whose verdict was due before this event, so that the event cannot affect
@@ -385,7 +393,7 @@ impl Engine {
             Some(FlowChange::Retransmitted(key)) if self.flows.take_retransmission(key) => {
                 self.conclude_flow(key, Occasion::Connecting, event.at, emit);
             }
-            Some(FlowChange::Shed(shed)) => self.handle(Input::Shed(shed), emit),
+            Some(FlowChange::Shed(shed)) => self.apply_shed_event(shed, emit),
             Some(FlowChange::Retransmitted(_)) | None => {}
         }
     }
@@ -478,7 +486,8 @@ impl Engine {
     /// Takes the list of missing facts from the index, and returns it. Emits a request for each fact that was not
     /// requested recently. `pod` is the address of the pod whose connection needs the facts.
     fn request_facts(&mut self, pod: IpAddr, now: Ktime, emit: &mut impl FnMut(Record)) -> BTreeSet<FactRequest> {
-        let missing = self.index.take_requests();
+        let mut missing = self.missing_facts.take_deferred();
+        missing.extend(self.index.take_requests());
         for request in self.missing_facts.add(&missing, now) {
             emit(Record::Request { request, pod });
         }

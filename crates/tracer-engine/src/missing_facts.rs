@@ -15,11 +15,15 @@ const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
 /// The limit for the number of stored requests. Above it, the requests older than `MAX_WAIT_FOR_FACTS` are evicted. If
 /// the table is still more than half full after that, it is cleared.
 const MAX_REQUESTS: usize = 4096;
+/// The largest number of requests in `MissingFacts::deferred`.
+const MAX_DEFERRED: usize = 1024;
 
 /// The facts that were requested, with the flows that wait for them.
 #[derive(Default, Debug)]
 pub(crate) struct MissingFacts {
     requested: BTreeMap<FactRequest, RequestedFact>,
+    /// The facts that earlier inputs missed without waiting for them. They go out with the next request.
+    deferred: BTreeSet<FactRequest>,
 }
 
 #[derive(Debug)]
@@ -32,6 +36,16 @@ struct RequestedFact {
 }
 
 impl MissingFacts {
+    pub(crate) fn defer(&mut self, missing: BTreeSet<FactRequest>) {
+        if !missing.is_empty() {
+            self.deferred.extend(missing.into_iter().take(MAX_DEFERRED - self.deferred.len()));
+        }
+    }
+
+    pub(crate) fn take_deferred(&mut self) -> BTreeSet<FactRequest> {
+        std::mem::take(&mut self.deferred)
+    }
+
     /// Adds missing facts. Returns the facts to request now: all that were not requested within `REQUEST_INTERVAL`.
     pub(crate) fn add(&mut self, missing: &BTreeSet<FactRequest>, now: Ktime) -> Vec<FactRequest> {
         if self.requested.len() > MAX_REQUESTS {

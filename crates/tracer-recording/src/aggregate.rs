@@ -45,6 +45,7 @@ const FLOW_LIMITS: RecordLimits = RecordLimits { at_once: 2048, groups: 512, lon
 /// The engine has already combined the equal failures of each second, so fewer records are enough.
 const FAILURE_LIMITS: RecordLimits = RecordLimits { at_once: 512, groups: 256, longest_pause: Duration::from_mins(1) };
 const ONE_MORE: Duration = Duration::from_secs(1);
+const MIN_SWEEP_SIZE: usize = 256;
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 /// The shortest interval between two scans of all groups in `FlowAggregator::tick`.
 const STEP: Duration = Duration::from_millis(100);
@@ -88,6 +89,9 @@ struct RecordLimiter {
     limits: RecordLimits,
     /// For each pod, the time at which its allowance is back at `at_once`.
     refilled: HashMap<RecordOwner, Ktime, KeyHasherSeed>,
+    /// The size of `refilled` at which it is swept. The table's own capacity depends on its random seed, so a replay
+    /// would sweep at other times.
+    sweep_size: usize,
     groups: FairStore<RecordOwner, FlowGroup>,
     tickets: FxHashMap<u64, Ticket>,
     hasher: KeyHasherSeed,
@@ -205,6 +209,7 @@ impl RecordLimiter {
         Self {
             limits,
             refilled: HashMap::default(),
+            sweep_size: MIN_SWEEP_SIZE,
             groups: FairStore::new(limits.groups),
             tickets: FxHashMap::default(),
             hasher: KeyHasherSeed::default(),
@@ -249,10 +254,11 @@ impl RecordLimiter {
     /// Takes one full record from the allowance of a pod. Returns `false` if the allowance is used up.
     fn charge(&mut self, owner: &RecordOwner, at: Ktime) -> bool {
         let Some(refilled) = self.refilled.get_mut(owner) else {
-            // Before the table grows, remove the pods whose allowance is back at `at_once`. This changes nothing for
-            // them, because a pod without an entry also starts at `at_once`.
-            if self.refilled.len() == self.refilled.capacity() {
+            // Remove the pods whose allowance is back at `at_once`, where a pod without an entry starts too. This
+            // matters only for a record that comes late, with a time before `at`.
+            if self.refilled.len() >= self.sweep_size {
                 self.refilled.retain(|_, refilled| *refilled > at);
+                self.sweep_size = MIN_SWEEP_SIZE.max(2 * self.refilled.len());
             }
             self.refilled.insert(owner.clone(), at + ONE_MORE);
             return true;

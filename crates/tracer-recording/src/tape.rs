@@ -21,7 +21,7 @@ use std::io::{self, BufWriter, Write};
 use std::mem;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -135,6 +135,11 @@ struct HeaderLine {
     revisions: Vec<String>,
     verdict_deadline_ms: u64,
     stall_deadline_ms: u64,
+    /// The exact deadlines, unless they are whole milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    verdict_deadline_ns: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stall_deadline_ns: Option<u64>,
     #[serde(default = "default_true")]
     pods_of_all_nodes: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -196,6 +201,8 @@ impl TapeHeader {
             revisions: revisions.clone(),
             verdict_deadline_ms: to_millis(engine.verdict_deadline),
             stall_deadline_ms: to_millis(engine.stall_deadline),
+            verdict_deadline_ns: to_exact_nanos(engine.verdict_deadline),
+            stall_deadline_ns: to_exact_nanos(engine.stall_deadline),
             pods_of_all_nodes: engine.pods_of_all_nodes,
             on_demand: *on_demand,
             fold_ns: fold.map(|interval| (Ktime(0) + interval).0),
@@ -210,8 +217,8 @@ impl TapeHeader {
         }
         let line: HeaderLine = read_json(line).map_err(no_tape)?;
         let engine = EngineConfig {
-            verdict_deadline: Duration::from_millis(line.verdict_deadline_ms),
-            stall_deadline: Duration::from_millis(line.stall_deadline_ms),
+            verdict_deadline: to_deadline(line.verdict_deadline_ms, line.verdict_deadline_ns),
+            stall_deadline: to_deadline(line.stall_deadline_ms, line.stall_deadline_ns),
             first_bytes: line.first_bytes,
             dns: line.dns,
             pods_of_all_nodes: line.pods_of_all_nodes,
@@ -240,6 +247,14 @@ fn to_kernel_time(time: Timestamp, boot: Timestamp) -> Option<Ktime> {
 /// settings were always on.
 fn default_true() -> bool {
     true
+}
+
+fn to_exact_nanos(duration: Duration) -> Option<u64> {
+    u64::try_from(duration.as_nanos()).ok().filter(|nanos| !nanos.is_multiple_of(1_000_000))
+}
+
+fn to_deadline(millis: u64, exact_nanos: Option<u64>) -> Duration {
+    exact_nanos.map_or(Duration::from_millis(millis), Duration::from_nanos)
 }
 
 fn to_millis(duration: Duration) -> u64 {
@@ -277,6 +292,7 @@ pub struct TapeRecorder {
     /// Whether the tape has all inputs. Only a complete tape gets the end mark. A tape is incomplete after a panic of
     /// the engine, for example.
     is_complete: Arc<AtomicBool>,
+    written: Arc<AtomicU64>,
     path: PathBuf,
 }
 
@@ -359,14 +375,20 @@ impl TapeRecorder {
         let writer = TapeWriter::new(BufWriter::new(file), header).map_err(failed)?;
         let (sender, receiver) = sync_channel(BATCHES);
         let is_complete = Arc::new(AtomicBool::new(false));
-        let (target, complete) = (path.clone(), Arc::clone(&is_complete));
+        let written = Arc::new(AtomicU64::new(0));
+        let (target, complete, count) = (path.clone(), Arc::clone(&is_complete), Arc::clone(&written));
         let thread = thread::Builder::new().name("tape".to_owned()).spawn(move || {
-            if let Err(error) = write_batches(writer, &receiver, &complete) {
+            if let Err(error) = write_batches(writer, &receiver, &complete, &count) {
                 warn!("cannot write the tape {}: {error}; it ends here, and tracing continues", target.display());
             }
         });
-        let tape = Self { batch: Vec::new(), sender: Some(sender), is_complete, path: path.clone() };
+        let tape = Self { batch: Vec::new(), sender: Some(sender), is_complete, written, path: path.clone() };
         Ok((tape, thread.map_err(failed)?))
+    }
+
+    /// Returns the counter of the inputs that the thread has written.
+    pub fn written(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.written)
     }
 
     pub fn record(&mut self, input: TapeInput) {
@@ -415,11 +437,17 @@ fn write_batches(
     mut writer: TapeWriter<impl Write>,
     batches: &Receiver<Vec<TapeInput>>,
     is_complete: &AtomicBool,
+    written: &AtomicU64,
 ) -> io::Result<()> {
     let mut flushed = clock::ktime();
     loop {
         match batches.recv_timeout(FLUSH_INTERVAL) {
-            Ok(batch) => batch.iter().try_for_each(|input| writer.write(input))?,
+            Ok(batch) => {
+                for input in &batch {
+                    writer.write(input)?;
+                    written.store(writer.inputs, Ordering::Relaxed);
+                }
+            }
             Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => break,
         }

@@ -457,6 +457,25 @@ fn requests_missing_facts_as_soon_as_a_connection_opens() {
     assert!(!lab.first_requests(PLAIN).is_empty());
 }
 
+/// A tape lacks what the daemon looks up between two inputs.
+#[test]
+fn a_look_up_between_inputs_changes_no_record() {
+    let mut lab = lab();
+    let mut app = lab.connect(PLAIN, "10.244.1.20:9400");
+    lab.accept_at(&mut app, ES);
+    let run = |look_up: fn(&Engine)| {
+        let (mut engine, mut records) = (lab.engine_on_demand(&[PLAIN]), Vec::new());
+        for event in &lab.wire.events {
+            look_up(&engine);
+            engine.handle(Input::Socket(event.clone()), &mut |record| records.push(format!("{record:?}")));
+        }
+        records
+    };
+    let undisturbed = run(|_| ());
+    assert!(!undisturbed.is_empty());
+    assert_eq!(run(|engine| assert!(engine.index().need_pods_at(ip("10.244.1.99"), Ktime(1)))), undisturbed);
+}
+
 #[test]
 fn reports_a_verdict_as_soon_as_the_missing_facts_arrive() {
     let cluster = cluster();

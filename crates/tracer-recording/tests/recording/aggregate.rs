@@ -218,3 +218,22 @@ fn bounds_the_records_of_made_up_hosts_and_keeps_a_real_one_apart() {
     }
     assert_eq!(real, FLOWS / 1000);
 }
+
+/// Each aggregator has its own hash seed, as the daemon and its replay have.
+#[test]
+fn late_records_are_combined_alike_with_every_seed() {
+    let run = || {
+        let mut aggregated = TestAggregator::default();
+        // Pods come and go, and leave deleted entries in the table of allowances.
+        aggregated.take((0..500).map(|pod| flow(pod * 20, &format!("early-{pod}"), 80)));
+        aggregated.take(vec![flow(10_000, "busy", 80); 2100]);
+        (0..300).position(|pod| {
+            aggregated.take([flow(1000 * HOUR, &format!("later-{pod}"), 80)]);
+            aggregated.emitted.clear();
+            aggregated.take(vec![flow(10_000, "busy", 80); 2]);
+            aggregated.emitted.len() == 2
+        })
+    };
+    let forgotten_after = [(); 8].map(|()| run().expect("the busy pod's entry is removed"));
+    assert_eq!(forgotten_after, [forgotten_after[0]; 8]);
+}

@@ -24,7 +24,7 @@ fn header() -> TapeHeader {
         istio: IstioInstallation { namespace: "mesh".to_owned(), revisions: vec!["canary".to_owned()] },
         engine: EngineConfig {
             verdict_deadline: Duration::from_secs(2),
-            stall_deadline: Duration::from_millis(5500),
+            stall_deadline: Duration::from_micros(5_500_250),
             first_bytes: false,
             pods_of_all_nodes: true,
             attached: Some(Ktime(3_603_000_000_000)),
