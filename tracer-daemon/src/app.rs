@@ -220,6 +220,9 @@ impl Daemon {
         };
         let tape = tape.map(|file| TapeRecorder::start(file, &header)).transpose();
         let (tape, tape_thread) = tape.map_err(CommandError::unavailable)?.unzip();
+        if let Some(tape) = &tape {
+            status.set_tape_counter(tape.written());
+        }
         scope.attach(probes.take_scope());
         let lag = LagWatch::new(probes.take_lag_limit());
         status.set_hooks(probes.hooks(), probes.missing_fields());
@@ -337,6 +340,12 @@ impl Daemon {
             error = refused => error,
             error = probes_failed => error,
         }
+    }
+
+    /// Returns a function whose value grows while the daemon works off its backlog.
+    pub fn watch_progress(&self) -> impl Fn() -> u64 + use<> {
+        let status = Arc::clone(&self.status);
+        move || status.count_progress()
     }
 
     /// Waits until all parts have ended. Must be called after the `StopSignal` is set. A part keeps running until all

@@ -11,9 +11,25 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// The longest time for a shutdown. After this time, the daemon exits even if data is left, because Kubernetes would
-/// soon kill its pod.
+/// The longest time for which a shutdown may make no progress, for example because a disk hangs. The daemon then exits
+/// even if data is left.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(4);
+/// The number of times that the progress is read in `SHUTDOWN_TIMEOUT`.
+const PROGRESS_CHECKS: u32 = 40;
+
+/// Returns once the value of `read_progress` has stayed the same for `SHUTDOWN_TIMEOUT`.
+///
+/// A daemon with little CPU may need longer for its backlog, which the queues bound. The function counts its checks
+/// instead of reading a clock, so that a time in which the whole process cannot run does not count.
+pub async fn wait_for_standstill(read_progress: impl Fn() -> u64) {
+    let (mut last, mut unchanged) = (read_progress(), 0);
+    while unchanged < PROGRESS_CHECKS {
+        tokio::time::sleep(SHUTDOWN_TIMEOUT / PROGRESS_CHECKS).await;
+        let progress = read_progress();
+        unchanged = if progress == last { unchanged + 1 } else { 0 };
+        last = progress;
+    }
+}
 
 /// A signal that asks the daemon to take no new events, facts or connections. All clones share one state.
 #[derive(Clone, Debug)]

@@ -2,7 +2,7 @@
 
 use crate::app::Daemon;
 use crate::config::DaemonConfig;
-use crate::lifecycle::{SHUTDOWN_TIMEOUT, Shutdown};
+use crate::lifecycle::{SHUTDOWN_TIMEOUT, Shutdown, wait_for_standstill};
 use anyhow::Context;
 use std::time::Duration;
 use tokio::runtime::Builder;
@@ -54,11 +54,12 @@ async fn run_until_stopped(config: DaemonConfig) -> Result<(), CommandError> {
     };
     info!("shutting down, flushing records");
     shutdown.begin();
+    let read_progress = daemon.watch_progress();
     tokio::select! {
         () = daemon.finish() => {}
         () = signals.next() => warn!("stopped immediately by a second signal; unwritten records are lost"),
-        () = tokio::time::sleep(SHUTDOWN_TIMEOUT) => {
-            warn!("stopped after {} s; unwritten records are lost", SHUTDOWN_TIMEOUT.as_secs());
+        () = wait_for_standstill(read_progress) => {
+            warn!("stopped after {} s without progress; unwritten records are lost", SHUTDOWN_TIMEOUT.as_secs());
         }
     }
     error.map_or(Ok(()), Err)

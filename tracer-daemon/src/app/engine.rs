@@ -189,6 +189,7 @@ impl EngineThread {
                 // Advance the engine's time only to the last event, not to the current time. Newer events may still be
                 // in the queue, and a deadline must not expire before the engine has seen the events that precede it.
                 self.tick_if_due(last);
+                self.sinks.status.count_batch();
                 self.next_batch = clock::ktime() + BATCH_PERIOD;
             }
             EngineMessage::CaughtUp(at) => {
@@ -248,7 +249,7 @@ impl EngineThread {
     fn answer(&mut self, postponed: PostponedQuestion) {
         // The index holds the engine's facts. Whenever a simulation needs a fact that is missing, the index stores a
         // request for that fact. Discard the requests of earlier simulations, so that only the requests of this
-        // question are collected below. The engine repeats a discarded request if it still needs the fact.
+        // question are collected below. The engine keeps its own requests apart.
         self.engine.index().take_requests();
         let answer = match &postponed.question {
             EngineQuestion::Explain(record) => {
@@ -343,7 +344,8 @@ impl EngineThread {
     /// If the wall clock was changed, adjusts the times of new records and writes the change to the tape.
     fn sync_wall_clock(&mut self) {
         let now = Epoch::now();
-        if !now.is_close_to(self.sinks.epoch()) {
+        // A thread that loses its CPU between reading the two clocks sees a change too, but only once.
+        if !now.is_close_to(self.sinks.epoch()) && now.is_close_to(Epoch::now()) {
             self.record(|| TapeInput::Clock(now.at(Ktime(0))));
             self.sinks.set_epoch(now);
         }

@@ -44,6 +44,10 @@ pub(super) struct DaemonStatus {
     export: Option<Arc<ExportCounts>>,
     /// The number of records that were emitted.
     records: AtomicU64,
+    /// The number of batches of kernel events that the engine has handled.
+    batches: AtomicU64,
+    /// The number of inputs on the tape.
+    taped: OnceLock<Arc<AtomicU64>>,
     /// The last time that the engine was active, as `Ktime`.
     engine_active: AtomicU64,
     /// The kernel time up to which the engine has had the events, while that is seconds ago. Otherwise 0.
@@ -114,6 +118,8 @@ impl DaemonStatus {
             journal,
             export,
             records: AtomicU64::new(0),
+            batches: AtomicU64::new(0),
+            taped: OnceLock::new(),
             engine_active: AtomicU64::new(clock::ktime().0),
             behind: AtomicU64::new(0),
             state: Mutex::default(),
@@ -128,6 +134,20 @@ impl DaemonStatus {
 
     pub(super) fn count_record(&self) {
         self.records.fetch_add(1, Relaxed);
+    }
+
+    pub(super) fn count_batch(&self) {
+        self.batches.fetch_add(1, Relaxed);
+    }
+
+    pub(super) fn set_tape_counter(&self, written: Arc<AtomicU64>) {
+        self.taped.get_or_init(|| written);
+    }
+
+    /// Returns a number that grows while events and records move towards the journal and the tape.
+    pub(super) fn count_progress(&self) -> u64 {
+        let files = [self.journal.as_ref().map(|journal| &journal.written), self.taped.get().map(Arc::as_ref)];
+        files.into_iter().flatten().chain([&self.batches, &self.records]).map(|count| count.load(Relaxed)).sum()
     }
 
     pub(super) fn set_engine_active(&self, now: Ktime) {
