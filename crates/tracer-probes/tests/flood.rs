@@ -12,7 +12,7 @@ use std::sync::Barrier;
 use std::thread;
 use std::time::Duration;
 
-use harness::{Namespace, Trace, allow_files, assert_conserved};
+use harness::{Namespace, Trace, assert_conserved};
 use tracer_engine::socket::SocketChange;
 use tracer_probes::ProbeConfig;
 
@@ -34,7 +34,6 @@ async fn reports_all_connections_with_more_sockets_than_fit_into_the_maps() {
         ProbeConfig { ring_bytes: 64 << 20, pod_budget: None, max_sockets: MAX_SOCKETS, ..ProbeConfig::default() };
     let mut trace = Trace::with(&namespace, &config);
     namespace.run(|| {
-        allow_files(20_000);
         let all_open = Barrier::new(THREADS);
         let hold_connections = || {
             // The test needs more sockets than the limit of open files allows. That limit applies to each descriptor

@@ -330,12 +330,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn slows_down_clients_that_ask_all_the_time() {
         let renderer = renderer();
-        renderer.state.lock().await.refilled = clock::ktime() + AT_ONCE * SHARE + Duration::from_secs(3);
-        // Rendering must wait three seconds. The first client gives up after two seconds, but the task that renders for
-        // it keeps waiting. The second client therefore waits only one second.
-        let two_seconds = Duration::from_secs(2);
-        assert!(tokio::time::timeout(two_seconds, renderer.render(ExpositionFormat::Classic)).await.is_err());
-        assert!(tokio::time::timeout(two_seconds, renderer.render(ExpositionFormat::Classic)).await.is_ok());
+        renderer.state.lock().await.refilled = clock::ktime() + AT_ONCE * SHARE + Duration::from_mins(3);
+        // Rendering must wait three minutes. The first client gives up after two minutes, but the task that renders for
+        // it keeps waiting. The second client therefore waits only one minute.
+        let two_minutes = Duration::from_mins(2);
+        assert!(tokio::time::timeout(two_minutes, renderer.render(ExpositionFormat::Classic)).await.is_err());
+        assert!(tokio::time::timeout(two_minutes, renderer.render(ExpositionFormat::Classic)).await.is_ok());
     }
 
     #[test]

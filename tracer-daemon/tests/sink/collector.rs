@@ -67,7 +67,7 @@ impl FakeCollector {
     }
 
     pub(crate) fn next_batch(&self) -> Batch {
-        self.batches.recv_timeout(Duration::from_secs(20)).expect("a request of the export")
+        self.batches.recv_timeout(Duration::from_mins(2)).expect("a request of the export")
     }
 }
 

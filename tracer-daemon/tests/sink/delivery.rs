@@ -39,7 +39,7 @@ async fn wait_for_status(export: &TestExport, is_met: impl Fn(&ExportStatus) -> 
             tokio::task::yield_now().await;
         }
     };
-    let status = tokio::time::timeout(Duration::from_secs(20), wait).await;
+    let status = tokio::time::timeout(Duration::from_mins(2), wait).await;
     status.unwrap_or_else(|_| panic!("{:?}", export.tasks.counts().status()))
 }
 

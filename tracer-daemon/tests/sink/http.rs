@@ -182,8 +182,9 @@ async fn names_a_port_in_use_and_the_remedy() {
 /// A hostile client opens more connections than the daemon allows, and leaves them idle. To make room, the daemon
 /// closes connections of the client address with the most connections. The hostile client tries to evade this rule by
 /// using many source addresses in 127.0.0.0/8. That fails, because the daemon counts all loopback addresses as one.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn answers_probes_despite_many_idle_connections() {
+    let _clock = crate::stop_clock();
     let served = served().await;
     let mut idle = Vec::new();
     for number in 0..600_u16 {

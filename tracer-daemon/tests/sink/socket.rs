@@ -176,8 +176,9 @@ async fn sends_new_records_after_the_backlog_until_the_daemon_ends() {
     assert!(!served.dir.path().join("flows.sock").exists());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_slow_reader_gets_the_number_of_missed_records() {
+    let _clock = crate::stop_clock();
     let served = Served::start();
     let mut lines = served.ask(r#"{"observe":{"backlog":"none","follow":true}}"#).await;
     // Publish records one by one until the reader gets one. This proves that the reader's subscription is active.
@@ -222,12 +223,14 @@ async fn disconnects_a_reader_that_stops_reading() {
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     }
     drop(stuck);
+    let _clock = crate::stop_clock();
     let mut lines = served.ask(r#"{"observe":{"backlog":"all","follow":false}}"#).await;
     assert_eq!(next(&mut lines).await, Some(Ok(0)), "other readers are served");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sends_everything_to_each_of_many_readers() {
+    let _clock = crate::stop_clock();
     let served = Served::start();
     served.publish(0..10);
     let mut readers = Vec::new();
@@ -242,8 +245,9 @@ async fn sends_everything_to_each_of_many_readers() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn refuses_readers_beyond_the_limit() {
+    let _clock = crate::stop_clock();
     // This process has both ends of each connection, and so needs many file descriptors.
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     let wanted = rustix::process::Rlimit { current: limit.maximum, maximum: limit.maximum };
@@ -310,8 +314,9 @@ fn count_files(folder: &Path) -> usize {
     std::fs::read_dir(folder).unwrap().count()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn explains_the_flows_of_the_backlog() {
+    let _clock = crate::stop_clock();
     let served = Served::start();
     served.publish(0..3000);
     let ask = |flow: &str| format!(r#"{{"explain":"{flow}"}}"#);

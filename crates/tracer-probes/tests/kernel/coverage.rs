@@ -16,7 +16,7 @@ use tracer_engine::socket::{SocketChange, SocketOwner};
 use tracer_istio::net::{CgroupId, Ktime};
 use tracer_probes::{EventKind, ProbeConfig};
 
-use crate::harness::{Namespace, Trace, allow_files, set_option, sh, tcp4};
+use crate::harness::{Namespace, Trace, set_option, sh, tcp4};
 
 /// Opens a connection to each address and sends a payload, so that there are first bytes to report.
 fn connect_to(addresses: &'static [&'static str]) {
@@ -148,8 +148,6 @@ async fn finds_more_open_sockets_than_fit_into_the_kernels_buffer() {
     const PAIRS: usize = 2000;
     let namespace = Namespace::new();
     let held = namespace.run(|| {
-        // Each pair needs two descriptors.
-        allow_files(20_000);
         let listener = TcpListener::bind("127.0.0.1:0").expect("a listener");
         let to = listener.local_addr().expect("an address");
         let pair = |_| (TcpStream::connect(to).expect("a connection"), listener.accept().expect("a connection").0);

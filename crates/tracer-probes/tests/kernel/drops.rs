@@ -11,7 +11,7 @@ use socket2::{SockRef, Socket, TcpKeepalive};
 use tracer_engine::socket::{ConnectError, DropCount, DroppedSegment, Segment, SocketChange};
 use tracer_istio::net::Ktime;
 
-use crate::harness::{Namespace, Trace, address, allow_files, assert_since, black_hole, sh, tcp4};
+use crate::harness::{Namespace, Trace, address, assert_since, black_hole, sh, tcp4};
 
 const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
@@ -230,7 +230,6 @@ async fn counts_all_drops_but_limits_their_events() {
     let namespace = Namespace::new();
     let mut trace = Trace::of(&namespace);
     let by_netfilter: u64 = namespace.run(|| {
-        allow_files(20_000);
         // The drop counts include the drops of other tests, which run in other network namespaces. So this test uses
         // its own address, by which it recognizes its drops.
         let to = address("127.66.0.1:9");

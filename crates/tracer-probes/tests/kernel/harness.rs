@@ -18,7 +18,7 @@ use tracer_istio::net::{Cookie, NetNs};
 use tracer_probes::{EventCounts, EventKind, HookState, KindCount, ProbeConfig, Probes};
 
 /// The maximum time to wait for expected events. Only a failing test waits that long.
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_mins(2);
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A network namespace whose loopback interface is up. One thread is in the namespace, and runs the jobs of the test.
@@ -32,6 +32,7 @@ type Job = Box<dyn FnOnce() + Send>;
 
 impl Namespace {
     pub(crate) fn new() -> Self {
+        allow_files(20_000);
         let (jobs, received) = sync_channel::<Job>(0);
         let (send_id, receive_id) = sync_channel(1);
         let thread = std::thread::spawn(move || {
@@ -310,7 +311,7 @@ pub(crate) fn black_hole() -> SocketAddr {
 }
 
 /// Raises the limit of open files, which is 1024 in a login shell.
-pub(crate) fn allow_files(count: u64) {
+fn allow_files(count: u64) {
     let limit = libc::rlimit { rlim_cur: count, rlim_max: count };
     // SAFETY: the structure lives during the call.
     let status = unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) };

@@ -232,8 +232,8 @@ async fn an_event_read_before_its_wakeup_does_not_hide_later_ones() {
 
 #[tokio::test]
 async fn reports_all_sockets_of_a_deleted_namespace() {
-    let namespace = Namespace::new();
-    let mut trace = Trace::of(&namespace);
+    // The kernel gives the number of a deleted namespace to the next one, so only the addresses identify this test.
+    let (namespace, mut trace) = isolated_trace(21, 1024);
     let held = namespace.run(|| open_together(21, 10));
     // Dropping `namespace` ends the only thread in the network namespace. After that, only the open sockets keep the
     // namespace alive.

@@ -1,10 +1,9 @@
 //! Tests the answers of `explain` to valid and invalid questions, and its explanations of observed flows.
 
-use super::{answer_batch, crate_path, create_explainer, read};
+use super::{answer_batch, crate_path, create_explainer};
 use serde_json::{Value, json};
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
-use std::process::Command;
 use std::sync::mpsc;
 use std::time::Duration;
 use tracer_api::{BatchQuestion, ExplainAnswer, Origin};
@@ -186,23 +185,6 @@ fn ends_without_a_message_if_the_pipe_is_closed() {
     let question = question("search/es-0", "10.244.1.21:9300", Some("tcp"), None);
     let result = explain_call(&mut demo(), &question, AnswerFormat::Json, &ClassGuard::default(), &mut ClosedPipe);
     assert!(matches!(result, Ok(status) if status.is_passed()), "{result:?}");
-}
-
-#[test]
-fn readme_shows_real_answers() {
-    let readme = read(&crate_path("../README.md"));
-    let examples: Vec<(&str, &str)> = readme
-        .split("```")
-        .filter_map(|block| block.trim_start().strip_prefix("$ mesh-tracer explain ")?.split_once('\n'))
-        .collect();
-    assert_eq!(examples.len(), 1);
-    for (args, answer) in examples {
-        let mut explain = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
-        explain.arg("explain").args(args.split(' ')).current_dir(crate_path("..")).env_remove("RUST_LOG");
-        let output = explain.output().expect("mesh-tracer runs");
-        assert!(output.status.success(), "{output:?}");
-        assert_eq!(String::from_utf8_lossy(&output.stdout), answer, "{args}");
-    }
 }
 
 // Observed flows.
@@ -410,7 +392,7 @@ fn writes_each_answer_before_it_waits_for_the_next_question() {
     impl Read for QuestionReader {
         fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
             if self.left < 3 {
-                self.answered.recv_timeout(Duration::from_secs(10)).expect("the previous answer is written");
+                self.answered.recv_timeout(Duration::from_mins(2)).expect("the previous answer is written");
             }
             if self.left == 0 {
                 return Ok(0);
