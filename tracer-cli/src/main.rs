@@ -1,13 +1,11 @@
 //! The program `mesh-tracer`: parses the command line, runs the command, and returns its exit status.
 
-use anyhow::Context;
 use std::fmt::Display;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::process::ExitCode;
 use tracer_cli::cli::{Cli, UsageError};
-use tracer_cli::start::run_command;
+use tracer_cli::start::{run_command, start_log};
 use tracer_program::exit::{CommandAnswer, CommandError};
-use tracing_subscriber::EnvFilter;
 
 fn main() -> ExitCode {
     let Cli { global, command } = match Cli::from_env() {
@@ -15,7 +13,7 @@ fn main() -> ExitCode {
         Err(UsageError::Clap(message)) => return print_usage(&message),
         Err(UsageError::ConfigFile(error)) => return print_error(&error, 2),
     };
-    if let Err(error) = start_log(&global.log) {
+    if let Err(error) = start_log(&global.log, &command) {
         return print_error(&format_args!("{error:#}"), 2);
     }
     match run_command(command, &global) {
@@ -26,24 +24,6 @@ fn main() -> ExitCode {
         Err(error @ CommandError::Input(_)) => print_error(&error, 2),
         Err(error @ CommandError::Unavailable(_)) => print_error(&error, 3),
     }
-}
-
-/// Writes log lines to stderr. `filter` is a level, or `target=level` pairs.
-fn start_log(filter: &str) -> anyhow::Result<()> {
-    // Turn off the log of the crate `kube_client`, unless the user's filter mentions `kube`. The crate logs an error
-    // whenever a stream from the API server ends. These lines would only repeat errors that the commands report
-    // themselves.
-    let directives = if filter.contains("kube") { filter.to_owned() } else { format!("{filter},kube_client=off") };
-    let filter = EnvFilter::try_new(&directives).with_context(|| {
-        format!("invalid --log {filter:?}: expected error, warn, info, debug, trace, or target=level pairs")
-    })?;
-    tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(io::stderr)
-        .with_ansi(io::stderr().is_terminal())
-        .with_target(false)
-        .init();
-    Ok(())
 }
 
 /// Prints a message of clap, which may be the text of `--help` or `--version`.

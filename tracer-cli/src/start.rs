@@ -4,6 +4,7 @@ mod analyze;
 mod explain;
 mod impact;
 mod install;
+mod log;
 mod node;
 mod observe;
 mod page;
@@ -12,6 +13,8 @@ mod replay;
 mod sources;
 mod status;
 mod why;
+
+pub use log::start_log;
 
 use crate::cli::{Command, GlobalArgs};
 use crate::command::relay::relay;

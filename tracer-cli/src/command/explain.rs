@@ -43,6 +43,8 @@ use tracer_program::exit::{CommandError, keep_result};
 
 /// The largest number of the calls of one question for which the fix is simulated.
 const MAX_FIXED_CALLS: usize = 8;
+/// The largest number of remarks in a line of text that answers a question of a batch.
+const MAX_BATCH_REMARKS: usize = 2;
 
 /// Answers questions about calls from the facts of a cluster.
 #[derive(Debug)]
@@ -69,6 +71,7 @@ pub fn explain_call(
     out: &mut (impl Write + ?Sized),
 ) -> Result<GuardStatus, CommandError> {
     let mut spread = explainer.answer_all(question).map_err(|error| CommandError::input(anyhow!(error)))?;
+    explainer.facts.warnings.remove_shown(&spread.answer.gaps);
     keep_result(spread.judge(guard), write_answer(&spread.answer, format, out).and_then(|()| out.flush()))
 }
 
@@ -150,6 +153,7 @@ pub fn explain_batch(
                 answered += 1;
                 let own = line.judge(guard);
                 status = Some(status.map_or(own, |all| own.and(all)));
+                explainer.facts.warnings.remove_shown(line.batch_gaps(format));
                 match format {
                     AnswerFormat::Json => write_answer(&line.answer, format, &mut out),
                     AnswerFormat::Text => out.write_all(hide_placeholders(&line.batch_line()).as_bytes()),
@@ -233,11 +237,22 @@ impl SpreadAnswer {
         status
     }
 
+    /// Returns the gaps that the answer shows in a batch.
+    fn batch_gaps(&self, format: AnswerFormat) -> impl Iterator<Item = &Gap> {
+        self.answer.gaps.iter().take(match format {
+            AnswerFormat::Json => usize::MAX,
+            AnswerFormat::Text => MAX_BATCH_REMARKS - usize::from(self.others.is_some()),
+        })
+    }
+
     fn batch_line(&self) -> String {
         let line = answer_text::batch_line(&self.answer);
-        let remarks =
-            self.others.iter().map(|(_, note)| note.clone()).chain(self.answer.gaps.iter().map(ToString::to_string));
-        let remarks: Vec<_> = remarks.take(2).map(|remark| format!("  [{remark}]")).collect();
+        let remarks = self
+            .others
+            .iter()
+            .map(|(_, note)| note.clone())
+            .chain(self.batch_gaps(AnswerFormat::Text).map(ToString::to_string));
+        let remarks: Vec<_> = remarks.map(|remark| format!("  [{remark}]")).collect();
         format!("{}{}\n", line.trim_end(), remarks.concat())
     }
 }
@@ -259,7 +274,7 @@ impl Explainer {
     }
 
     fn answer_all(&mut self, question: &CallQuestion) -> Result<SpreadAnswer, String> {
-        let ClusterSnapshot { index, left_out, input_gaps, missing_pod_hint, assumed } = &mut self.facts;
+        let ClusterSnapshot { index, left_out, input_gaps, missing_pod_hint, assumed, warnings: _ } = &mut self.facts;
         let NamedCalls { mut calls, mut notes, dials_name, gaps, is_unserved } =
             question.to_calls(index, &self.scope)?;
         if let Some((declared, note)) = question.with_declared_protocol(index, &calls[0]) {

@@ -1,9 +1,11 @@
 //! Reads facts from files or from an API server, for the commands that simulate calls.
 
 mod assumed;
+mod warnings;
 
 pub(super) use assumed::{add_assumptions, drop_assumed_changes};
 pub(super) use tracer_analyze::{InputGaps, KnownNamespaces, NOW};
+pub use warnings::FactsWarnings;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,7 +19,6 @@ use tracer_objects::derive::{Assumptions, complete_facts};
 use tracer_objects::{Facts, IstioInstallation, ReadOptions, read_facts_with};
 use tracer_program::exit::CommandError;
 use tracer_program::source::FactsSource;
-use tracing::warn;
 
 /// The command gives up on an API server after this time without progress.
 const API_SERVER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,6 +34,7 @@ pub struct ClusterSnapshot {
     pub missing_pod_hint: &'static str,
     /// The pods, addresses and endpoints that were derived, because files lack them.
     pub assumed: Assumptions,
+    pub warnings: FactsWarnings,
 }
 
 impl ClusterSnapshot {
@@ -41,7 +43,8 @@ impl ClusterSnapshot {
         for delta in facts {
             index.apply(NOW, &delta);
         }
-        Self { index, left_out, input_gaps: InputGaps::default(), missing_pod_hint, assumed: Assumptions::default() }
+        let (input_gaps, assumed, warnings) = Default::default();
+        Self { index, left_out, input_gaps, missing_pod_hint, assumed, warnings }
     }
 
     /// Returns the facts of files, with the pods, addresses and endpoints that follow from them.
@@ -65,13 +68,15 @@ impl ClusterSnapshot {
         options: &ReadOptions,
         istio: IstioInstallation,
     ) -> Result<Self, CommandError> {
-        match source {
-            FactsSource::Files(paths) => read_files(&paths, options, &istio).map(Self::from_files),
+        let mut warnings = FactsWarnings::default();
+        let snapshot = match source {
+            FactsSource::Files(paths) => Self::from_files(read_files(&paths, options, &istio, &mut warnings)?),
             FactsSource::Cluster(target) => {
-                let MeshFacts { deltas, left_out, .. } = read_cluster(target, istio).await?;
-                Ok(Self::new(deltas, left_out, "choose a pod that exists (kubectl get pods -A)"))
+                let MeshFacts { deltas, left_out, .. } = read_cluster(target, istio, &mut warnings).await?;
+                Self::new(deltas, left_out, "choose a pod that exists (kubectl get pods -A)")
             }
-        }
+        };
+        Ok(Self { warnings, ..snapshot })
     }
 }
 
@@ -80,10 +85,11 @@ pub async fn read_mesh(
     source: FactsSource,
     options: &ReadOptions,
     istio: IstioInstallation,
+    warnings: &mut FactsWarnings,
 ) -> Result<MeshFacts, CommandError> {
     match source {
-        FactsSource::Files(paths) => read_files(&paths, options, &istio).map(split),
-        FactsSource::Cluster(target) => read_cluster(target, istio).await,
+        FactsSource::Files(paths) => read_files(&paths, options, &istio, warnings).map(split),
+        FactsSource::Cluster(target) => read_cluster(target, istio, warnings).await,
     }
 }
 
@@ -92,19 +98,25 @@ fn split(Facts { deltas, skipped, workloads, report }: Facts) -> MeshFacts {
     MeshFacts { deltas, workloads, left_out, input_gaps: InputGaps::new(&report) }
 }
 
-fn read_files(paths: &[PathBuf], options: &ReadOptions, istio: &IstioInstallation) -> Result<Facts, CommandError> {
+fn read_files(
+    paths: &[PathBuf],
+    options: &ReadOptions,
+    istio: &IstioInstallation,
+    warnings: &mut FactsWarnings,
+) -> Result<Facts, CommandError> {
     let facts = read_facts_with(paths, options, istio).map_err(CommandError::input)?;
-    facts.report.log();
-    for error in &facts.skipped {
-        warn!("facts: {error}");
-    }
-    warn_about_unread_values(&facts.deltas);
+    warnings.add_report(&facts.report);
+    warnings.add_unread(facts.skipped.iter().map(ToString::to_string), &facts.deltas);
     Ok(facts)
 }
 
 /// Reads all objects once. Objects that cannot be read, or that the API server refuses to return, are listed in
 /// `left_out`.
-async fn read_cluster(target: ApiTarget, istio: IstioInstallation) -> Result<MeshFacts, CommandError> {
+async fn read_cluster(
+    target: ApiTarget,
+    istio: IstioInstallation,
+    warnings: &mut FactsWarnings,
+) -> Result<MeshFacts, CommandError> {
     let timing = ApiTiming { idle_timeout: API_SERVER_TIMEOUT, ..ApiTiming::default() };
     let connection = ApiConnection::open(target, timing.clone()).await.map_err(connect_error)?;
     let watch = ClusterWatch { istio, pods: PodScope::All, timing, streaming: true, gateway_node: None };
@@ -113,21 +125,10 @@ async fn read_cluster(target: ApiTarget, istio: IstioInstallation) -> Result<Mes
         stalled @ ClusterReadError::Stalled { .. } => CommandError::unavailable(stalled),
     });
     let ClusterFacts { deltas, unreadable, withheld } = facts?;
-    warn_about_unread_values(&deltas);
-    for why in unreadable.values() {
-        warn!("facts: {why}");
-    }
     let mut left_out: Vec<_> = unreadable.into_values().collect();
     left_out.extend(withheld.into_iter().map(|(resource, why)| format!("all objects of kind {resource}: {why}")));
+    warnings.add_unread(left_out.iter().cloned(), &deltas);
     Ok(MeshFacts { deltas, left_out, ..MeshFacts::default() })
-}
-
-/// Logs all values that this version of mesh-tracer cannot read. The log is the only complete list, because a command's
-/// answer mentions only the unread values that affect it.
-fn warn_about_unread_values(deltas: &[Delta]) {
-    for unread in deltas.iter().filter_map(Delta::unread) {
-        warn!("facts: {unread}; the rest of the object is used");
-    }
 }
 
 fn connect_error(error: ConnectError) -> CommandError {

@@ -3,6 +3,7 @@
 
 mod answer_text;
 mod calls;
+mod calls_summary;
 mod change;
 mod connections;
 mod coverage;
@@ -25,7 +26,7 @@ pub use migration::Change;
 pub use network_policies::impact_of_default_deny;
 pub use renders::impact_of_render;
 
-use super::facts::{ClusterSnapshot, InputGaps, NOW};
+use super::facts::{ClusterSnapshot, FactsWarnings, NOW};
 use super::{ReviewFormat, ReviewOutput};
 use crate::client;
 use crate::records::RecordSource;
@@ -91,8 +92,9 @@ pub async fn impact(
     options: &ImpactOptions,
     out: &mut (impl Write + ?Sized),
 ) -> Result<GuardStatus, CommandError> {
-    let input = read_input(&options.source, &options.namespace).await?;
+    let (input, mut warnings) = read_input(&options.source, &options.namespace).await?;
     let (answer, coverage, status) = change::evaluate_change(input, change, &options.guard)?;
+    warnings.remove_shown(&answer.gaps);
     let text = || match options.output.format {
         ReviewFormat::Sarif => sarif::write_answer(&answer, change.manifests, options.output.chart.as_deref()),
         _ => answer_text::full_text(&answer, &coverage, options.output.columns),
@@ -105,8 +107,9 @@ pub async fn impact_of_strict(
     options: &ImpactOptions,
     out: &mut (impl Write + ?Sized),
 ) -> Result<GuardStatus, CommandError> {
-    let input = read_input(&options.source, &options.namespace).await?;
+    let (input, mut warnings) = read_input(&options.source, &options.namespace).await?;
     let (report, status) = strict::find_strict_answer(input, &options.guard);
+    warnings.remove_shown(&report.coverage.gaps());
     let text = || strict_text::strict_text(&report, options.output.columns);
     write_answer(status, options.output.format, || report.answer.to_line(), text, out)
 }
@@ -134,24 +137,27 @@ pub(super) async fn impact_of_text(
 ) -> Result<ImpactAnswer, CommandError> {
     let mut manifests = Manifests::default();
     manifests.add_text(&FactsLocation::Stdin, text, namespace, &source.istio).map_err(CommandError::input)?;
-    let input = read_input(source, &ReadOptions::default().namespace).await?;
-    Ok(change::evaluate_change(input, Change { manifests: &manifests, ambient: None }, &ImpactGuard::default())?.0)
+    let (input, mut warnings) = read_input(source, &ReadOptions::default().namespace).await?;
+    let (answer, ..) =
+        change::evaluate_change(input, Change { manifests: &manifests, ambient: None }, &ImpactGuard::default())?;
+    warnings.remove_shown(&answer.gaps);
+    Ok(answer)
 }
 
-async fn read_input(source: &ImpactSource, namespace: &str) -> Result<ImpactInput, CommandError> {
+async fn read_input(source: &ImpactSource, namespace: &str) -> Result<(ImpactInput, FactsWarnings), CommandError> {
     let ImpactSource { connections, facts, own_cluster, istio } = source;
     let (mut seen, tape_facts) = connections::read_connections(connections).await?;
-    let (mut index, as_of, left_out, input_gaps, assumed) = match (tape_facts, facts) {
-        (Some((index, as_of)), None) => (index, as_of, Vec::new(), InputGaps::default(), Assumptions::default()),
+    let (mut index, as_of, (left_out, input_gaps, assumed, warnings)) = match (tape_facts, facts) {
+        (Some((index, as_of)), None) => (index, as_of, Default::default()),
         (_, facts) => {
             let facts = match facts {
                 Some(facts) => facts.clone(),
                 None => find_facts(connections, own_cluster.as_ref()).await?,
             };
             let options = ReadOptions { namespace: namespace.to_owned(), ..ReadOptions::default() };
-            let ClusterSnapshot { index, left_out, input_gaps, assumed, .. } =
+            let ClusterSnapshot { index, left_out, input_gaps, assumed, warnings, .. } =
                 ClusterSnapshot::read_with(facts, &options, istio.clone()).await?;
-            (index, NOW, left_out, input_gaps, assumed)
+            (index, NOW, (left_out, input_gaps, assumed, warnings))
         }
     };
     seen.add_places(&index);
@@ -166,7 +172,7 @@ async fn read_input(source: &ImpactSource, namespace: &str) -> Result<ImpactInpu
         _ => ClusterFlags::default(),
     };
     let limits = FactsLimits::new(&index, &left_out, input_gaps, &assumed);
-    Ok(ImpactInput { index, as_of, limits, assumed, seen, cluster })
+    Ok((ImpactInput { index, as_of, limits, assumed, seen, cluster }, warnings))
 }
 
 /// Returns the place from which the daemons read their facts. Fails if the connections come from a journal, a store or

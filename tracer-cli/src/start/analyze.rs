@@ -3,7 +3,7 @@
 use super::process::{block_on, review_output};
 use crate::cli::{AnalyzeArgs, FactsArgs, GlobalArgs, ImpactArgs};
 use crate::command::analyze::{read_applications, write_answer};
-use crate::command::facts::read_mesh;
+use crate::command::facts::{FactsWarnings, read_mesh};
 use crate::command::impact::{ImpactGuard, impact_of_render};
 use crate::command::overlay::render_overlays;
 use anyhow::anyhow;
@@ -26,7 +26,8 @@ pub(super) fn run_analyze(args: AnalyzeArgs, global: &GlobalArgs) -> Result<Guar
     let source = MeshSource::new(args.facts, args.kube, args.namespace)?;
     let manifests = source.read_manifests(&args.filename, &args.kustomize, args.recursive)?;
     let istio = IstioInstallation { namespace: args.istio_namespace, revisions: args.revisions };
-    let mesh = source.read_mesh(&istio)?;
+    let mut warnings = FactsWarnings::default();
+    let mesh = source.read_mesh(&istio, &mut warnings)?;
     let options = AnalysisOptions {
         mesh: mesh.as_ref(),
         istio: &istio,
@@ -35,6 +36,7 @@ pub(super) fn run_analyze(args: AnalyzeArgs, global: &GlobalArgs) -> Result<Guar
     };
     let analysis = analyze(&manifests, &options).map_err(CommandError::input)?;
     let (output, mut out) = review_output(global, args.output, args.chart)?;
+    warnings.remove_shown(&analysis.answer.gaps);
     write_answer((&analysis, &manifests), &args.gaps.allow_gaps, &output, &mut out)
 }
 
@@ -48,12 +50,13 @@ pub(super) fn run_comparison(args: ImpactArgs, global: &GlobalArgs) -> Result<Gu
         args.base.into_iter().partition(|path| !args.kustomize.is_empty() && find_kustomization(path).is_some());
     let base = source.read_manifests(&files, &overlays, args.recursive)?;
     let istio = IstioInstallation { namespace: istio_namespace, revisions };
-    let mesh = source.read_mesh(&istio)?;
+    let mut warnings = FactsWarnings::default();
+    let mesh = source.read_mesh(&istio, &mut warnings)?;
     let options =
         AnalysisOptions { mesh: mesh.as_ref(), istio: &istio, applications: &applications, shows_guesses: false };
     let guard = ImpactGuard { fail_on: args.fail_on, allowed: args.gaps.allow_gaps };
     let (output, mut out) = review_output(global, args.output, args.chart)?;
-    impact_of_render([&base, &new], &options, &guard, &output, &mut out)
+    impact_of_render([&base, &new], &options, &guard, warnings, &output, &mut out)
 }
 
 fn require_one_stdin<const N: usize>(lists: [&[PathBuf]; N]) -> Result<(), CommandError> {
@@ -90,8 +93,12 @@ impl MeshSource {
         Ok(manifests)
     }
 
-    fn read_mesh(self, istio: &IstioInstallation) -> Result<Option<MeshFacts>, CommandError> {
+    fn read_mesh(
+        self,
+        istio: &IstioInstallation,
+        warnings: &mut FactsWarnings,
+    ) -> Result<Option<MeshFacts>, CommandError> {
         let options = ReadOptions { namespace: self.namespace, ..ReadOptions::default() };
-        self.source.map(|source| block_on(read_mesh(source, &options, istio.clone()))).transpose()
+        self.source.map(|source| block_on(read_mesh(source, &options, istio.clone(), warnings))).transpose()
     }
 }

@@ -9,6 +9,7 @@ mod impact;
 mod injector;
 mod manifests;
 mod mismatches;
+mod once;
 mod recordings;
 mod unfollowed;
 mod sources;

@@ -306,7 +306,7 @@ impl ControlPlaneWatch {
                 None => continue,
             };
             if watch.reported_state.replace(state.clone()).as_ref() != Some(&state) {
-                if matches!(state, WatchState::Forbidden { .. }) {
+                if self.settings.logs_refusals && matches!(state, WatchState::Forbidden { .. }) {
                     warn!("{}: {state}", watch.collection.watched());
                 }
                 updates.push(WatchUpdate::State(watch.collection.watched(), state));

@@ -50,7 +50,8 @@ impl ClusterWatch {
         let settings = WatcherSettings::new(connection, &new_activity(), &self.timing, self.streaming);
         let mut snapshot = Snapshot { incomplete: ObjectKind::ALL.into(), ..Snapshot::default() };
         let (_, no_demands) = channel(1);
-        let watching = self.run_with(WatcherSettings { reads_injectors: true, ..settings }, sender, no_demands);
+        let settings = WatcherSettings { reads_injectors: true, logs_refusals: false, ..settings };
+        let watching = self.run_with(settings, sender, no_demands);
         tokio::pin!(watching);
         let mut check = tokio::time::interval(patience / CHECKS);
         let (mut progress, mut checks_without_progress) = (snapshot.progress(), 0);

@@ -37,6 +37,8 @@ pub(super) struct WatcherSettings {
     pub(super) route_gate: Option<RouteGate>,
     /// Whether the injectors' ConfigMaps are read. They are large, and matter only for pods that do not exist yet.
     pub(super) reads_injectors: bool,
+    /// Whether missing permissions are logged. A snapshot returns them instead, and they become gaps of an answer.
+    pub(super) logs_refusals: bool,
 }
 
 /// Watches one collection and sends its updates.
@@ -90,6 +92,7 @@ impl WatcherSettings {
             policy_gates: PolicyGates::default(),
             route_gate: None,
             reads_injectors: false,
+            logs_refusals: true,
         }
     }
 
@@ -378,6 +381,9 @@ impl CollectionWatcher {
         let watched = self.collection.watched();
         match &state {
             WatchState::Watching | WatchState::Listing | WatchState::Ended => {}
+            WatchState::Forbidden { .. } | WatchState::Withheld { .. } if !self.settings.logs_refusals => {
+                debug!("{watched}: {state}");
+            }
             // Most clusters lack the kinds of the network plugins.
             WatchState::NotServed if watched.kind.fact_kind().is_network_policy() => debug!("{watched}: {state}"),
             WatchState::Withheld { .. } if watched.kind.is_optional() => info!("{watched}: {state}"),

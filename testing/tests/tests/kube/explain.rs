@@ -66,6 +66,7 @@ async fn every_answer_names_the_kinds_that_are_forbidden() {
         let caveat = caveats.iter().find(|caveat| caveat.starts_with(&words));
         assert!(caveat.is_some_and(|caveat| caveat.contains("add this rule to the role: ")), "{kind} in {caveats:#?}");
     }
+    assert!(!errors.contains("403"), "stderr repeats the answer: {errors}");
     assert_eq!(answer["to"]["pod_unknown"], "facts-not-synced", "{answer}");
     assert_eq!(answer["class"], "undetermined", "no verdict without facts: {answer}");
 }
@@ -116,10 +117,10 @@ async fn gives_up_without_progress_and_names_the_missing_kinds() {
     // Each response is cut after 2,000 bytes. This is enough for `/version`, but not for the list of pods.
     proxy.set_fault(Fault::Cut { after: 2000 });
     let connection = connect(write_kubeconfig(server, &account(), &proxy.url()).await).await;
-    let error = cluster_watch().read_once(&connection, Duration::from_secs(1)).await.unwrap_err();
+    let error = cluster_watch().read_once(&connection, Duration::from_secs(5)).await.unwrap_err();
     let ClusterReadError::Stalled { missing, .. } = &error else { panic!("{error}") };
     assert!(missing.contains("Pod: failing, known objects may be stale: "), "{missing}");
-    assert!(error.to_string().contains("no progress for 1s"), "{error}");
+    assert!(error.to_string().contains("no progress for 5s"), "{error}");
     for pod in &pods {
         server.etcd().delete(pod).await.unwrap();
     }

@@ -1,6 +1,7 @@
 //! `impact --calls`: the impact of a change on a list of calls.
 
 use super::answer_text;
+use super::calls_summary::CallsSummary;
 use super::coverage::{FactsLimits, UnknownEffects};
 use super::groups::{UNTIL_RESTART, describe_old_route};
 use super::guard::ImpactGuard;
@@ -10,7 +11,6 @@ use super::sarif::ChangeLog;
 use crate::command::batch::{QuestionReader, error_line};
 use crate::command::explain::{CallQuestion, NamedCalls, find_cut_dns};
 use crate::command::facts::{ClusterSnapshot, NOW};
-use crate::command::gap_lines::list_gaps;
 use crate::command::{ReviewFormat, ReviewOutput};
 use crate::names::{NameScope, OUTSIDE_ADDRESS, PodDirectory};
 use anyhow::anyhow;
@@ -29,7 +29,6 @@ use tracer_istio::verdict::Class;
 use tracer_istio::walk::outcome::{Call, CallSource};
 use tracer_objects::Manifests;
 use tracer_program::exit::{CommandError, keep_result};
-use tracing::warn;
 
 #[derive(Debug)]
 pub struct CallsOptions {
@@ -64,8 +63,8 @@ pub fn impact_on_calls<R: Read>(
     options: CallsOptions,
     out: &mut (impl Write + ?Sized),
 ) -> Result<GuardStatus, CommandError> {
-    let ClusterSnapshot { mut index, missing_pod_hint, left_out, input_gaps, assumed } = facts;
-    let CallsOptions { output: ReviewOutput { format, chart, .. }, guard, mut scope } = options;
+    let ClusterSnapshot { mut index, missing_pod_hint, left_out, input_gaps, assumed, mut warnings } = facts;
+    let CallsOptions { output: ReviewOutput { format, chart, columns }, guard, mut scope } = options;
     scope.missing_pod_hint = missing_pod_hint;
     let limits = FactsLimits::new(&index, &left_out, input_gaps, &assumed);
     let (mut lines, mut name_notes, mut empty_files, mut validity) = (Vec::new(), BTreeSet::new(), Vec::new(), Ok(()));
@@ -96,9 +95,6 @@ pub fn impact_on_calls<R: Read>(
     let calls: Vec<&TrackedCall> = lines.iter().flatten().flat_map(|question| &question.calls).collect();
     let migration = change.review(&mut index, &calls, &ClusterFlags::default(), NOW)?;
     let losses = migration.map(|own| own.losses).unwrap_or_default();
-    for loss in &losses {
-        warn!("{}", loss.says);
-    }
     let (mut review, mut changed) = ChangeReview::new(&mut index, manifests, NOW)?;
     if can_change_listeners(manifests) {
         let scope = NameScope { directory: PodDirectory::default(), ..scope };
@@ -130,12 +126,13 @@ pub fn impact_on_calls<R: Read>(
     for route in review.routes.list_affected() {
         log.add_effect(&route.effect, (&route.url, &route.route), &route.after, "");
     }
+    let mut effects: Vec<String> = losses.into_iter().map(|loss| loss.says).collect();
     if review.routes.has_problems(&guard) {
         has_problems = true;
-        for line in answer_text::list_routes(&review.routes.list_affected()) {
-            warn!("gateway route: {line}");
-        }
+        let routes = answer_text::list_routes(&review.routes.list_affected());
+        effects.extend(routes.iter().map(|line| format!("gateway route: {line}")));
     }
+    let mut gaps_of_calls = HashSet::new();
     for line in &lines {
         let line = match (line, format) {
             (Ok(question), _) => {
@@ -143,6 +140,7 @@ pub fn impact_on_calls<R: Read>(
                 let Some((mut impact, is_problem)) = question.answer(own, &common, &guard) else { continue };
                 has_problems |= is_problem;
                 coverage.extend(impact.gaps.iter().cloned());
+                gaps_of_calls.extend(impact.gaps.iter().map(|gap| gap.says.clone()));
                 if impact.effect == Effect::None.code() && limits.lacks_mesh_config() {
                     impact.effect = Effect::Unknown.code().into();
                 }
@@ -165,11 +163,15 @@ pub fn impact_on_calls<R: Read>(
         };
         text.push_str(&line);
     }
-    // The answers have no field for the notes about the whole change, so log them.
-    let notes = coverage.notes().map(|note| note.says.clone());
-    notes.chain(list_gaps(&coverage.gaps())).for_each(|line| warn!("{line}"));
-    if format == ReviewFormat::Sarif {
-        text = log.finish(&coverage.gaps());
+    warnings.remove_shown(&coverage.gaps());
+    let summary = CallsSummary { effects, coverage: &coverage };
+    match format {
+        ReviewFormat::Text => text.push_str(&summary.to_text(columns)),
+        ReviewFormat::Json => summary.warn_beside_json(&gaps_of_calls),
+        ReviewFormat::Sarif => {
+            summary.warn_about_notes();
+            text = log.finish(&coverage.gaps());
+        }
     }
     let status = guard.judge(&coverage, has_problems);
     let status = keep_result(status, out.write_all(text.as_bytes()).and_then(|()| out.flush()))?;

@@ -31,7 +31,7 @@ pub async fn impact_of_default_deny(
     options: &ImpactOptions,
     out: &mut (impl io::Write + ?Sized),
 ) -> Result<GuardStatus, CommandError> {
-    let mut input = read_input(&options.source, &options.namespace).await?;
+    let (mut input, mut warnings) = read_input(&options.source, &options.namespace).await?;
     let with_pods: BTreeSet<Name> = input.index.keys(Kind::Pod).into_iter().map(|pod| pod.namespace).collect();
     if let Some(namespace) = namespaces.iter().find(|namespace| !with_pods.contains(namespace.as_str())) {
         return Err(CommandError::input(anyhow!("cannot find a pod in namespace {namespace:?}")));
@@ -40,6 +40,7 @@ pub async fn impact_of_default_deny(
     let mut status: Option<GuardStatus> = None;
     for (_, namespace) in namespaces.iter().enumerate().filter(|(at, own)| !namespaces[..*at].contains(own)) {
         let (answer, coverage) = find_answer(&mut input, &connections, namespace.into());
+        warnings.remove_shown(&coverage.gaps());
         let text = || {
             let mut text = if status.is_some() { "\n".to_owned() } else { String::new() };
             // Writing into a String cannot fail.

@@ -3,6 +3,7 @@
 use super::answer_text::{MAX_WIDTH, MIN_WIDTH, describe_verdict, effect_style};
 use super::guard::ImpactGuard;
 use crate::command::analyze::find_start;
+use crate::command::facts::FactsWarnings;
 use crate::command::finding_text::{describe_place, write_findings, write_limits};
 use crate::command::sarif::SarifLog;
 use crate::command::text::{BOLD, count, paint};
@@ -25,10 +26,12 @@ pub fn impact_of_render(
     [base, new]: [&SourceObjects; 2],
     options: &AnalysisOptions<'_>,
     guard: &ImpactGuard,
+    mut warnings: FactsWarnings,
     output: &ReviewOutput,
     out: &mut (impl Write + ?Sized),
 ) -> Result<GuardStatus, CommandError> {
     let Comparison { mut answer, coverage, effects } = compare(base, new, options).map_err(CommandError::input)?;
+    warnings.remove_shown(&coverage.gaps());
     let has_problems = answer.findings.iter().any(|own| own.severity == Severity::Error)
         || effects.iter().any(|effect| guard.includes(*effect, false));
     let conclusion = coverage.conclude(has_problems);

@@ -286,10 +286,10 @@ spec:
     let [answers, log] = [stdout, stderr].map(|bytes| String::from_utf8(bytes).expect("text"));
     assert_eq!((status.code(), answers.lines().count()), (Some(0), 60), "{answers}{log}");
     for warning in [
-        "WARN these objects are not evaluated, nor are their pods if they create any: Secret (1)\n",
-        "WARN Sidecar data/none does not exist, so nothing is deleted\n",
-        "WARN Node new is not evaluated, because it is new and has no address yet\n",
-        "WARN HTTPRoute data/web: spec.rules has an unsupported filter, match or backend, so the route is ignored\n",
+        "warning: these objects are not evaluated, nor are their pods if they create any: Secret (1)\n",
+        "warning: Sidecar data/none does not exist, so nothing is deleted\n",
+        "warning: Node new is not evaluated, because it is new and has no address yet\n",
+        "warning: HTTPRoute data/web: spec.rules has an unsupported filter, match or backend, so the route is ignored\n",
     ] {
         assert!(log.contains(warning), "{warning:?} is not in {log}");
     }

@@ -43,7 +43,7 @@ fn calls_nothing_safe_without_the_configuration_of_istiod() {
     let harmless = disable_tls("elsewhere.example");
     let on_call = run_on_call(&objects, &harmless);
     assert!(on_call.status == Some(1) && on_call.out.contains("unknown"), "{on_call:?}");
-    assert!(on_call.errors.contains("istio-system/shared"), "{on_call:?}");
+    assert!(on_call.out.contains("istio-system/shared"), "{on_call:?}");
 
     let on_tape = run("basic", &objects, &[("change", &harmless)], "impact --tape TAPE -f change");
     assert!(on_tape.status == Some(1) && on_tape.out.contains("if the assumed mesh configuration"), "{on_tape:?}");

@@ -1,0 +1,78 @@
+//! Reports each flaw of the facts once: as a gap of the answer, or else as a warning after it.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use tracer_api::Gap;
+use tracer_istio::mesh::facts::Delta;
+use tracer_objects::{FactsRemark, FactsReport, Mistake};
+use tracing::warn;
+
+/// The flaws of the facts that no answer has shown yet.
+///
+/// They are printed when this value is dropped, so a command that fails reports them too. An unreadable object is
+/// often the reason why a name is not found.
+#[derive(Debug, Default)]
+pub struct FactsWarnings {
+    /// The position and the text of each warning, by the words that it shares with the gap for the same flaw.
+    pending: BTreeMap<String, (usize, String)>,
+}
+
+impl FactsWarnings {
+    /// Adds the probable mistakes in files, and logs the rest of the report, which no answer repeats.
+    pub(super) fn add_report(&mut self, report: &FactsReport) {
+        let mut remarks = Vec::new();
+        for remark in &report.remarks {
+            match remark {
+                FactsRemark::NoPorts(_) | FactsRemark::NoIp(_) => remarks.push(remark.clone()),
+                FactsRemark::Mistake(Mistake { place, line, object, why, .. }) => {
+                    self.add(format!("{place}:{line}: {object}: {why}"), remark.to_string());
+                }
+                _ => self.add(remark.to_string(), remark.to_string()),
+            }
+        }
+        FactsReport { objects: report.objects, unknown_kinds: report.unknown_kinds.clone(), remarks }.log();
+    }
+
+    /// Adds the objects that were left out, and the values that this version cannot read.
+    pub(super) fn add_unread(&mut self, left_out: impl Iterator<Item = String>, deltas: &[Delta]) {
+        for why in left_out {
+            let text = format!("facts: {why}");
+            self.add(why, text);
+        }
+        for unread in deltas.iter().filter_map(Delta::unread) {
+            for value in &unread.values {
+                let flaw = format!("{}: {value}", unread.object);
+                let text = format!("facts: {flaw}; the rest of the object is used");
+                self.add(flaw, text);
+            }
+        }
+    }
+
+    /// Removes the warnings that would repeat these gaps of an answer.
+    pub fn remove_shown<'g>(&mut self, gaps: impl IntoIterator<Item = &'g Gap>) {
+        for Gap { says, .. } in gaps {
+            // A gap begins with the flaw, or has it after a label such as `not considered: `.
+            for text in says.split_once(": ").map(|(_, rest)| rest).into_iter().chain([says.as_str()]) {
+                let nearest = self.pending.range::<str, _>((Bound::Unbounded, Bound::Included(text))).next_back();
+                if let Some(flaw) = nearest.map(|(flaw, _)| flaw).filter(|flaw| text.starts_with(*flaw)).cloned() {
+                    self.pending.remove(&flaw);
+                }
+            }
+        }
+    }
+
+    fn add(&mut self, flaw: String, text: String) {
+        let position = self.pending.len();
+        self.pending.entry(flaw).or_insert((position, text));
+    }
+}
+
+impl Drop for FactsWarnings {
+    fn drop(&mut self) {
+        let mut warnings: Vec<_> = self.pending.values().collect();
+        warnings.sort_unstable();
+        for (_, text) in warnings {
+            warn!("{text}");
+        }
+    }
+}
