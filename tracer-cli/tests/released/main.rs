@@ -9,7 +9,7 @@ mod flags;
 mod releases;
 mod transcript;
 
-use releases::{check_transcripts, release_folders};
+use releases::{check_transcripts, later_release_folders, release_folders};
 use serde_json::Value;
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -18,8 +18,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 use tracer_api::{Calls, ExplainAnswer, Fixes, InventoryLine, Record, Request, Status};
+use tracer_istio::gap::GapKind;
 use tracer_istio::verdict::{Cause, Class, Reason, Symptom};
-use transcript::{Statements, assert_unbroken, describe_json, describe_output};
+use transcript::{Statements, assert_unbroken, describe_json, describe_output, find_broken};
 
 fn checkout_file(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path)
@@ -100,6 +101,7 @@ fn verdicts_keep_their_codes() {
         "reasons" => Reason::ALL.iter().map(ToString::to_string).collect(),
         "causes" => Cause::ALL.iter().map(ToString::to_string).collect(),
         "symptoms" => Symptom::ALL.iter().map(ToString::to_string).collect(),
+        "gaps" => GapKind::ALL.iter().map(|kind| kind.code().to_owned()).collect(),
         _ => panic!("unknown kind of code: {kind}"),
     });
 }
@@ -110,6 +112,20 @@ fn verdicts_keep_their_codes() {
 fn alerts_and_metrics_keep_their_names() {
     check_transcripts("names.txt", |_, path| {
         let text = fs::read_to_string(checkout_file(path)).unwrap();
-        text.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c)).map(str::to_owned).collect()
+        text.split(|c: char| !c.is_alphanumeric() && !"_:.".contains(c)).map(str::to_owned).collect()
     });
+}
+
+/// Covers the keys that no question produces. `docs/json.md` is generated from the types that write the JSON.
+#[test]
+fn every_object_keeps_its_documented_keys() {
+    let page = fs::read_to_string(checkout_file("docs/json.md")).unwrap();
+    let list_keys = |object: &str| {
+        let section = page.split("\n## ").filter(|section| section.lines().next() == Some(object));
+        let rows = section.flat_map(str::lines).filter_map(|row| row.strip_prefix("| `")?.split_once('`'));
+        rows.map(|(key, _)| key.to_owned()).collect()
+    };
+    for release in later_release_folders() {
+        assert_unbroken(&find_broken(&release.join("json-keys.txt"), list_keys));
+    }
 }

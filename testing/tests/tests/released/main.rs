@@ -10,6 +10,7 @@ mod daemon;
 mod page;
 #[path = "../../../../tracer-cli/tests/released/releases.rs"]
 mod releases;
+mod restart;
 #[path = "../../../../tracer-cli/tests/released/transcript.rs"]
 mod transcript;
 

@@ -1,0 +1,2 @@
+dns: false
+podBudget: 500
