@@ -1,6 +1,8 @@
 //! Measures how long `mesh-tracer why` needs for a full journal of the DaemonSet, with its rotated file and its failure
 //! journal. All records belong to the workload that `why` is asked about. Also measures a journal of one day with
 //! 1,000,000 flows, of which one in a hundred belongs to that workload.
+//!
+//! The target for the full journal of 15 minutes is one second.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
