@@ -125,6 +125,11 @@ pub struct ExpectedVerdict {
 }
 
 impl CallRequest {
+    /// Returns whether the call ends without waiting for a timer. A call that waits sets one of its times.
+    pub(crate) fn is_prompt(&self) -> bool {
+        self.hold_ms == 0 && self.connect_timeout_ms.is_none() && self.timeout_ms == default_timeout_ms()
+    }
+
     pub(crate) fn timeout(&self) -> Duration {
         Duration::from_millis(self.timeout_ms)
     }

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::address_range::{AddressRange, translate};
 use crate::call::{self, Call};
 use crate::capture::CaptureSettings;
 use crate::platform::{FIRST_NODE, MeshFiles, Platform};
@@ -18,7 +19,7 @@ use crate::sidecar::ProxyConfigs;
 /// A mesh as its files define it.
 pub(crate) struct MeshDefinition {
     pub(crate) folder: PathBuf,
-    /// The text of `cluster.yaml`, if the platform has changed it.
+    /// The text of `cluster.yaml`, if the platform or the range has changed it.
     pub(crate) rewritten_facts: Option<String>,
     pub(crate) cluster: ClusterManifests,
     pub(crate) apps: BTreeMap<PodName, BTreeMap<u16, PortBehavior>>,
@@ -107,9 +108,19 @@ struct AppsFile {
 impl MeshDefinition {
     /// Reads the files in `folder`, or by default those in `meshes/NAME`, and adapts them to the platform.
     pub(crate) fn read(name: &str, folder: Option<PathBuf>, platform: Platform) -> Result<MeshDefinition> {
+        Self::read_in_range(name, folder, platform, None)
+    }
+
+    /// Reads the files like `read`, and moves their addresses into the range.
+    pub(crate) fn read_in_range(
+        name: &str,
+        folder: Option<PathBuf>,
+        platform: Platform,
+        range: Option<&AddressRange>,
+    ) -> Result<MeshDefinition> {
         let folder = folder.map_or_else(|| find_mesh(name), Ok)?;
         let unreadable = |file: &str| format!("cannot read {file} of mesh {name}");
-        let read = |file| read_file(&folder, file);
+        let read = |file| read_file(&folder, file).map(|text| translate(range, &text));
         let (mut apps, mut facts, mut envoy) = (read("apps.yaml")?, read("cluster.yaml")?, read("envoy.json")?);
         let mut calls = call::parse_calls(&read("calls.jsonl")?).with_context(|| unreadable("calls.jsonl"))?;
         if platform != Platform::Plain {
@@ -120,7 +131,8 @@ impl MeshDefinition {
                 calls,
             };
             platform.rewrite(&mut files)?;
-            facts = files.objects.iter().map(Value::to_string).collect::<Vec<_>>().join("\n---\n");
+            // A platform can add pods.
+            facts = translate(range, &files.objects.iter().map(Value::to_string).collect::<Vec<_>>().join("\n---\n"));
             (apps, envoy, calls) = (files.apps.to_string(), files.envoy.to_string(), files.calls);
         }
         let AppsFile { apps, routes, ambient } = match platform {
@@ -130,7 +142,7 @@ impl MeshDefinition {
         };
         let cluster = ClusterManifests::read(&facts).with_context(|| unreadable("cluster.yaml"))?;
         let proxies = ProxyConfigs::read(&envoy).with_context(|| unreadable("envoy.json"))?;
-        let rewritten_facts = (platform != Platform::Plain).then_some(facts);
+        let rewritten_facts = (platform != Platform::Plain || range.is_some()).then_some(facts);
         Ok(MeshDefinition { folder, rewritten_facts, cluster, apps, routes, ambient, calls, proxies })
     }
 }

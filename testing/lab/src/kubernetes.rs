@@ -7,6 +7,7 @@
 mod api;
 mod etcd;
 mod fault_proxy;
+mod shared;
 mod simulated_fleet;
 mod synthetic_cluster;
 
@@ -51,10 +52,12 @@ pub struct ApiServer {
     programs: ApiServerPrograms,
     options: ApiServerOptions,
     port: u16,
-    etcd: ServerProcess,
+    /// `None` if another process owns the server.
+    etcd: Option<ServerProcess>,
     process: Option<ServerProcess>,
-    /// The folder is dropped last, because the processes write into it.
-    folder: TempFolder,
+    folder: PathBuf,
+    /// The folder is removed last, because the processes write into it.
+    _cleanup: Option<TempFolder>,
 }
 
 impl ApiServer {
@@ -66,7 +69,17 @@ impl ApiServer {
         let mut etcd = start_etcd(&programs, folder.path())?;
         let socket = etcd_socket(folder.path());
         etcd.wait_until(async || UnixStream::connect(&socket).is_ok()).await?;
-        let mut server = Self { programs, options, port: free_port()?, etcd, process: None, folder };
+        let mut server = Self {
+            programs,
+            options,
+            port: free_port()?,
+            etcd: Some(etcd),
+            process: None,
+            folder: folder.path().to_owned(),
+            _cleanup: Some(folder),
+        };
+        let admin = render_kubeconfig(&server.url(), Some(&server.ca()), &format!("{{token: {ADMIN_TOKEN}}}"));
+        fs::write(server.folder.join("admin.conf"), admin).context("cannot write admin.conf")?;
         server.restart().await?;
         Ok(server)
     }
@@ -95,20 +108,7 @@ impl ApiServer {
 
     /// Creates CustomResourceDefinitions and waits until the API serves each of their versions.
     pub async fn install(&self, definitions: Vec<Value>) -> Result<()> {
-        for definition in &definitions {
-            self.admin().apply(definition).await?;
-        }
-        for definition in &definitions {
-            let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-            let (group, plural) = (text(&definition["spec"]["group"]), text(&definition["spec"]["names"]["plural"]));
-            let versions = definition["spec"]["versions"].as_array().into_iter().flatten();
-            for version in versions.filter(|version| version["served"] == true) {
-                let path = format!("/apis/{group}/{}/{plural}?limit=1", text(&version["name"]));
-                let description = format!("the API serves {path}");
-                wait_until(&description, async || Ok(self.admin().get(&path).await?.status == 200)).await?;
-            }
-        }
-        Ok(())
+        install_definitions(&self.admin(), &definitions).await
     }
 
     /// Waits until the API refuses a revoked token. After the revocation, the API still accepts the token for up to ten
@@ -139,6 +139,10 @@ impl ApiServer {
         Ok(())
     }
 
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
@@ -149,17 +153,17 @@ impl ApiServer {
 
     /// Returns the PEM file with the certificate that verifies the server.
     pub fn ca(&self) -> PathBuf {
-        self.folder.path().join("certificates/apiserver.crt")
+        self.folder.join("certificates/apiserver.crt")
     }
 
     /// Returns a folder that is removed with the server.
     pub fn folder(&self) -> &Path {
-        self.folder.path()
+        &self.folder
     }
 
     /// Returns the audit log: a JSON object on each line (`audit.k8s.io/v1 Event`, level Metadata).
     pub fn audit_log(&self) -> PathBuf {
-        self.folder.path().join("audit.log")
+        self.folder.join("audit.log")
     }
 
     fn kubectl(&self) -> &Path {
@@ -177,16 +181,16 @@ impl ApiServer {
     }
 
     pub fn etcd(&self) -> Etcd {
-        Etcd::new(etcd_socket(self.folder.path()))
+        Etcd::new(etcd_socket(&self.folder))
     }
 
     /// Returns the process ids of etcd and, if it runs, of kube-apiserver.
     pub fn pids(&self) -> Vec<u32> {
-        [Some(&self.etcd), self.process.as_ref()].into_iter().flatten().map(ServerProcess::id).collect()
+        [self.etcd.as_ref(), self.process.as_ref()].into_iter().flatten().map(ServerProcess::id).collect()
     }
 
     fn start_api_server(&self) -> Result<ServerProcess> {
-        let folder = self.folder.path();
+        let folder = &self.folder;
         let path_of = |file: &str| folder.join(file).display().to_string();
         let mut command = command_with_death_signal(&self.programs.api_server);
         command.args(["--bind-address=127.0.0.1", "--advertise-address=127.0.0.1"]);
@@ -323,9 +327,6 @@ impl ApiServer {
     /// kubeconfig.
     pub fn shell(&self, script: &str) -> Result<Command> {
         let config = self.folder().join("admin.conf");
-        let user = format!("{{token: {ADMIN_TOKEN}}}");
-        fs::write(&config, render_kubeconfig(&self.url(), Some(&self.ca()), &user))
-            .context("cannot write admin.conf")?;
         let programs = self.kubectl().parent().context("the path of kubectl has no parent folder")?;
         let mut shell = Command::new("sh");
         // kubectl keeps its discovery cache in HOME.
@@ -411,6 +412,24 @@ pub(crate) async fn wait_until(description: &str, condition: impl AsyncFn() -> R
         .await
         .with_context(|| format!("timed out after {READY_TIMEOUT:?} waiting until {description}"))
         .flatten()
+}
+
+/// Does the work of `ApiServer::install` on any API server.
+pub(crate) async fn install_definitions(api: &ApiClient, definitions: &[Value]) -> Result<()> {
+    for definition in definitions {
+        api.apply(definition).await?;
+    }
+    for definition in definitions {
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let (group, plural) = (text(&definition["spec"]["group"]), text(&definition["spec"]["names"]["plural"]));
+        let versions = definition["spec"]["versions"].as_array().into_iter().flatten();
+        for version in versions.filter(|version| version["served"] == true) {
+            let path = format!("/apis/{group}/{}/{plural}?limit=1", text(&version["name"]));
+            let description = format!("the API serves {path}");
+            wait_until(&description, async || Ok(api.get(&path).await?.status == 200)).await?;
+        }
+    }
+    Ok(())
 }
 
 impl Drop for ServerProcess {

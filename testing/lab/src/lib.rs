@@ -8,6 +8,7 @@ mod clock;
 mod isolation;
 mod programs;
 mod run;
+mod address_range;
 mod tls;
 mod call;
 mod capture;
@@ -27,6 +28,7 @@ pub mod prometheus;
 pub mod refusal;
 pub mod traffic;
 
+pub use address_range::AddressRange;
 pub use call::{BlockAction, Call, CallEnding, CallOrigin, CallRequest, CallResult, ClientProtocol, ExpectedVerdict};
 pub use definition::mesh_names;
 pub use mesh::{Mesh, MeshNode, MeshOptions};

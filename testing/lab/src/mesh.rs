@@ -6,10 +6,12 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
+use crate::address_range::{self, AddressRange};
 use crate::apps::client::{ClientHandle, PendingCall};
 use crate::apps::server::ServerHandle;
 use crate::call::{Call, CallOrigin, CallResult};
@@ -65,6 +67,8 @@ pub struct Mesh {
     authority: CertificateAuthority,
     tokens: AtomicU64,
     run: RunGuard,
+    /// The range is dropped last, when nothing uses its addresses any more.
+    range: Option<AddressRange>,
 }
 
 impl Mesh {
@@ -73,7 +77,23 @@ impl Mesh {
     ///
     /// Returns when every application listens and every proxy is ready.
     pub fn up(name: &str, options: &MeshOptions) -> Result<Mesh> {
-        bring_up(name, options).with_context(|| format!("cannot bring up mesh {name}"))
+        bring_up(name, options, None).with_context(|| format!("cannot bring up mesh {name}"))
+    }
+
+    /// Brings up a mesh like `up`, but with addresses that no other mesh on this machine has. A tracer that gets its
+    /// `facts` and its `cgroup` reports nothing of other meshes.
+    pub fn up_in_own_range(name: &str, options: &MeshOptions) -> Result<Mesh> {
+        bring_up(name, options, Some(AddressRange::reserve()?)).with_context(|| format!("cannot bring up mesh {name}"))
+    }
+
+    /// Replaces the IPv4 addresses of the mesh's files in `text` by those of this run.
+    pub fn translate(&self, text: &str) -> String {
+        address_range::translate(self.range.as_ref(), text)
+    }
+
+    /// Returns the cgroup that contains all its nodes.
+    pub fn cgroup(&self) -> &Path {
+        self.run.cgroup()
     }
 
     /// Returns the name of this run of the mesh, such as `mt1f3a-0`. It is the prefix of the names of the mesh's
@@ -129,6 +149,34 @@ impl Mesh {
             pending.push(self.start_call(call)?);
         }
         self.collect_results(pending)
+    }
+
+    /// Makes the calls like `call_all`, but keeps them apart also on a busy machine: after a call that waits for no
+    /// timer, the next one starts when it has ended. A tracer cannot assign a proxy's connections to calls that overlap.
+    pub fn call_in_turn(&self, calls: &[Call], interval: Duration) -> Result<Vec<CallResult>> {
+        /// A call that takes longer waits for a timer of a proxy or of the kernel.
+        const LONGEST_TURN: Duration = Duration::from_secs(1);
+        self.prioritize(calls)?;
+        let start_calls = || {
+            run::prioritize_thread(rustix::thread::gettid());
+            let start = |call: &Call| {
+                let next = clock::now() + interval.as_nanos() as u64;
+                let turn = if call.request.is_prompt() { LONGEST_TURN } else { Duration::ZERO };
+                let pending = self.start_call(call)?.wait_at_most(turn);
+                clock::sleep_until(next);
+                Ok(pending)
+            };
+            calls.iter().map(start).collect::<Result<_>>()
+        };
+        let pending = thread::scope(|scope| scope.spawn(start_calls).join());
+        self.collect_results(pending.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?)
+    }
+
+    /// Starts the clients of these calls, and lets the pods run before other work, as a request of CPU does. The expected
+    /// verdicts assume proxies that act within a tracer's deadlines. Do not use it for a flood, which would starve the tracer.
+    pub fn prioritize(&self, calls: &[Call]) -> Result<()> {
+        calls.iter().try_for_each(|call| self.client_for(call).map(drop))?;
+        self.run.prioritize()
     }
 
     fn start_call(&self, call: &Call) -> Result<PendingCall> {
@@ -199,11 +247,11 @@ impl Mesh {
 }
 
 /// Creates the network, then the pods, the proxies and the applications, and waits until all of them are ready.
-fn bring_up(name: &str, options: &MeshOptions) -> Result<Mesh> {
+fn bring_up(name: &str, options: &MeshOptions, range: Option<AddressRange>) -> Result<Mesh> {
     programs::check_requirements()?;
     let envoy = Envoy { program: programs::locate_envoy(options.envoy.as_deref())?, concurrency: options.concurrency };
     let program = options.program.clone().map_or_else(programs::locate_tracer_lab, Ok)?;
-    let definition = MeshDefinition::read(name, options.folder.clone(), options.platform)?;
+    let definition = MeshDefinition::read_in_range(name, options.folder.clone(), options.platform, range.as_ref())?;
     run::remove_dead_runs().context("cannot remove what a killed run left behind")?;
 
     // From here on, dropping `run` removes everything that was created.
@@ -248,7 +296,7 @@ fn bring_up(name: &str, options: &MeshOptions) -> Result<Mesh> {
     }
     let (clients, tokens) = (Mutex::new(BTreeMap::new()), AtomicU64::new(1));
     let (calls, scenario_calls) = calls.into_iter().partition(|call| call.scenario.is_none());
-    Ok(Mesh { calls, scenario_calls, facts, nodes, pods, servers, clients, authority, tokens, run })
+    Ok(Mesh { calls, scenario_calls, facts, nodes, pods, servers, clients, authority, tokens, run, range })
 }
 
 /// Creates the cgroup and the folder of a pod.

@@ -20,6 +20,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
+use rustix::process::{Pid, setpriority_process};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
@@ -118,6 +119,16 @@ impl Run {
         Ok(process)
     }
 
+    /// Calls `prioritize_thread` for all threads of the run's processes.
+    pub(crate) fn prioritize(&self) -> Result<()> {
+        for process in &self.lock_state()?.processes {
+            let pid = process.lock().unwrap_or_else(PoisonError::into_inner).id();
+            let threads = list_folder(Path::new(&format!("/proc/{pid}/task")))?;
+            threads.iter().filter_map(|id| Pid::from_raw(id.parse().ok()?)).for_each(prioritize_thread);
+        }
+        Ok(())
+    }
+
     /// Kills every process and removes everything with the run's name. A second call does nothing.
     fn end(&self) -> Result<()> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -158,6 +169,13 @@ impl Drop for Run {
     fn drop(&mut self) {
         self.end_or_warn();
     }
+}
+
+/// Lets a thread run before the ordinary work of the machine.
+pub(crate) fn prioritize_thread(thread: Pid) {
+    const NICENESS: i32 = -15;
+    // The thread may have ended. Without CAP_SYS_NICE, the mesh still works, and is only slower on a busy machine.
+    let _refused = setpriority_process(Some(thread), NICENESS);
 }
 
 /// Locks the folder of all runs, so that a cleanup never finds a run that is only half created.
@@ -250,7 +268,7 @@ pub(crate) fn spawn_child(command: Command) -> io::Result<Child> {
 }
 
 /// How long to wait for killed processes to end. A process that is blocked in disk I/O does not end at once.
-const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A run that was removed because its owner had died.
 #[derive(Clone, PartialEq, Eq, Debug)]

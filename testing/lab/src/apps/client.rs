@@ -73,6 +73,8 @@ pub(crate) struct PendingCall {
     pub(crate) token: u64,
     pod: PodName,
     result: Receiver<Result<CallResult>>,
+    /// The result, if `wait_at_most` has received it.
+    received: Option<Result<CallResult>>,
 }
 
 impl ClientHandle {
@@ -108,13 +110,19 @@ impl ClientHandle {
         let command = serde_json::to_string(&CallCommand { token, request, certificates })?;
         let mut stdin = self.stdin.lock().unwrap_or_else(PoisonError::into_inner);
         writeln!(stdin, "{command}").with_context(|| format!("the client of {} has ended", self.pod))?;
-        Ok(PendingCall { token, pod: self.pod.clone(), result })
+        Ok(PendingCall { token, pod: self.pod.clone(), result, received: None })
     }
 }
 
 impl PendingCall {
+    pub(crate) fn wait_at_most(mut self, limit: Duration) -> Self {
+        self.received = self.received.or_else(|| self.result.recv_timeout(limit).ok());
+        self
+    }
+
     pub(crate) fn wait(self) -> Result<CallResult> {
-        self.result.recv().map_err(|_| anyhow!("the client of {} has ended; its output is above", self.pod))?
+        let result = self.received.or_else(|| self.result.recv().ok());
+        result.ok_or_else(|| anyhow!("the client of {} has ended; its output is above", self.pod))?
     }
 }
 

@@ -26,7 +26,7 @@ fn mesh_options() -> MeshOptions {
 
 fn check_recorded_calls(name: &str) {
     let mesh = start_mesh(name);
-    let results = mesh.call_all(mesh.calls(), Duration::from_millis(60)).unwrap();
+    let results = mesh.call_in_turn(mesh.calls(), Duration::from_millis(60)).unwrap();
     // The lab has two ways to detect that a call reached a server. Each request contains a unique number, which the
     // server reports to the lab. And some servers send a greeting with their pod's name, which the client reports. If
     // client and server both send nothing, neither way works, so the test skips the call.
@@ -115,7 +115,12 @@ fn fifty_parallel_calls_have_different_ports() {
 fn makes_a_thousand_calls_at_500_per_second() {
     let mesh = start_mesh("basic");
     let ids = ["tcp-tcp", "auto-tcp", "auto-http-podip", "undeclared-tcp", "n-tcp"];
-    let calls: Vec<_> = ids.iter().cycle().take(1000).map(|id| call_named(&mesh, id).clone()).collect();
+    let mut calls: Vec<_> = ids.iter().cycle().take(1000).map(|id| call_named(&mesh, id).clone()).collect();
+    // The proxies may need longer than the calls take to start.
+    for call in &mut calls {
+        call.request.timeout_ms = 60_000;
+    }
+    mesh.prioritize(&calls).unwrap();
     // A busy machine can delay the first of these calls, but not move the last one forward.
     let before = mesh.call_all(&calls[..1], Duration::ZERO).unwrap()[0].started;
     let results = mesh.call_all(&calls, Duration::from_millis(2)).unwrap();

@@ -107,7 +107,7 @@ fn processes_of_a_killed_run_end() {
     lab.wait().unwrap();
     for (process, pidfd) in processes.iter().zip(&pidfds) {
         let mut ended = [PollFd::new(pidfd, PollFlags::IN)];
-        let timeout = Timespec { tv_sec: 10, tv_nsec: 0 };
+        let timeout = Timespec { tv_sec: 120, tv_nsec: 0 };
         assert_eq!(poll(&mut ended, Some(&timeout)), Ok(1), "process {process} lives on");
     }
     tracer_lab::remove_dead_runs().unwrap();

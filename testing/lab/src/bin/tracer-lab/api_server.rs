@@ -74,9 +74,10 @@ impl ApiServerArgs {
         // responses.
         let (direct_file, counted_file) =
             (file("kubeconfig", &server.url(), true)?, file("counted", &proxy.url(), false)?);
-        print_line(
-            &json!({ "kubeconfig": direct_file, "counted": counted_file, "seeded": seeded, "pids": server.pids() }),
-        )?;
+        print_line(&json!({
+            "kubeconfig": direct_file, "counted": counted_file, "seeded": seeded, "pids": server.pids(),
+            "folder": server.folder(), "port": server.port(),
+        }))?;
         let mut rounds = 0;
         let mut commands = BufReader::new(tokio::io::stdin()).lines();
         while let Some(line) = commands.next_line().await? {

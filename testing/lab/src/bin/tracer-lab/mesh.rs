@@ -84,7 +84,8 @@ impl RunArgs {
         let RunArgs { mesh, interval, keep, quiet, json } = self;
         let mesh = mesh.up()?;
         eprintln!("mesh {}: {} pods are running, {} calls follow", mesh.run(), mesh.pods().len(), mesh.calls().len());
-        let results = mesh.call_all(mesh.calls(), Duration::from_millis(interval))?;
+        let make_calls = if interval == 0 { Mesh::call_all } else { Mesh::call_in_turn };
+        let results = make_calls(&mesh, mesh.calls(), Duration::from_millis(interval))?;
         let mut unexpected = 0;
         let mut out = io::stdout().lock();
         for (call, result) in mesh.calls().iter().zip(&results) {
