@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
-from daemon import Daemon
+from daemon import DaemonMeter
 from lab import Client, Lab, LabError, Place, Pod
 from mesh import (
     APP_UID,
@@ -101,8 +101,8 @@ def count_refusals(records: Iterable[Json]) -> int:
     return count_flows(record for record in records if record["class"] == "rejected" and record["server"]["port"] == CLOSED_PORT)
 
 
-def start_daemon(lab: Lab, *flags: str) -> Daemon:
-    daemon = Daemon(lab, *flags)
+def start_daemon(lab: Lab, *flags: str) -> DaemonMeter:
+    daemon = DaemonMeter(lab, *flags)
     time.sleep(START_SECONDS)
     return daemon
 
@@ -251,7 +251,7 @@ def check_bystander(lab: Lab, settings: Settings) -> Result:
 
     bare, ratios, events = [measure()], [], 0
     for _ in range(settings.bystander_rounds):
-        daemon = None if settings.bystander_control else Daemon(lab)
+        daemon = None if settings.bystander_control else DaemonMeter(lab)
         time.sleep(0.1 if daemon else 0.6)
         # The listeners that the daemon finds at its start can be counted late.
         events -= daemon.count_events("emitted", without="open") if daemon else 0
@@ -289,12 +289,12 @@ def check_stopped(lab: Lab, settings: Settings) -> Result:
     noisy, quiet, sink, web = add_neighbours(lab)
     made = settings.stopped_failures
     daemon = start_daemon(lab)
-    daemon.process.send_signal(signal.SIGSTOP)
+    daemon.send_signal(signal.SIGSTOP)
     floods = lab.call(noisy, "steady", sink.ip, CLOSED_PORT, made), lab.call(noisy, "steady", sink.ip, HTTP_PORT, made, 0, "sink", "/fail")
     floods[0].expect("refused")
     floods[1].expect("failed")
     fail_quietly(lab, quiet, web, settings)
-    daemon.process.send_signal(signal.SIGCONT)
+    daemon.send_signal(signal.SIGCONT)
     figures, is_ok = judge_neighbours(daemon, noisy, quiet, settings)
     records, counted = daemon.read_records(noisy), daemon.read_shed(noisy)
     sums = {"refused": (count_refusals(records), counted["failed_connects"]), "http_503": (count_503s(records), counted["error_answers"])}
@@ -312,7 +312,7 @@ def fail_quietly(lab: Lab, quiet: Pod, web: Pod, settings: Settings) -> None:
     lab.call(quiet, "steady", web.ip, HTTP_PORT, settings.quiet_failures, QUIET_RATE, path="/fail").expect("failed")
 
 
-def judge_neighbours(daemon: Daemon, noisy: Pod, quiet: Pod, settings: Settings) -> Result:
+def judge_neighbours(daemon: DaemonMeter, noisy: Pod, quiet: Pod, settings: Settings) -> Result:
     """Ends the daemon, and checks that the quiet pod has lost nothing."""
     daemon.settle(0)
     lost = daemon.count_events("lost")

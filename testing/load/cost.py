@@ -21,7 +21,7 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from daemon import Daemon
+from daemon import DaemonMeter
 from lab import Lab, LabError, Pod, Tools, run, wait_until
 
 STORM_MIN_RATIO = 0.93
@@ -103,10 +103,10 @@ class Bench:
         @contextlib.contextmanager
         def start() -> Generator[int]:
             self.lab.program = program
-            daemon = Daemon(self.lab, *flags)
-            yield daemon.process.pid
+            daemon = DaemonMeter(self.lab, *flags)
+            yield daemon.pid
             daemon.stop()
-            for file in daemon.folder.glob("journal*"):
+            for file in daemon.folder.glob(f"{daemon.journal.name}*"):
                 file.unlink()
 
         return start

@@ -1,11 +1,10 @@
-"""The daemon on the lab's node, with the settings of the DaemonSet."""
+"""Measures the daemon on the lab's node. The program `run-daemon` of testing/harness starts it as the DaemonSet does."""
 
 from __future__ import annotations
 
 import contextlib
 import json
 import os
-import re
 import signal
 import socket
 import subprocess
@@ -15,47 +14,36 @@ import time
 from collections import Counter
 from pathlib import Path
 
-from lab import CHECKOUT, Lab, LabError, Place, Pod, find_cgroup_mount, run, wait_until
+from lab import CHECKOUT, Lab, LabError, Pod, find_cgroup_mount, run, wait_until
 from mesh import NAMESPACE, NODE, Json, describe_cluster
 
 CPU_PERIOD_US = 100_000
-# The DaemonSet's flags that name parts of a real node.
-NODE_FLAGS = {"--kube", "--listen", "--socket", "--journal", "--inventory", "--conntrack-stats", "--cgroup"}
+RUN_DAEMON = os.environ.get("RUN_DAEMON") or CHECKOUT / "target/debug/run-daemon"
 SHED_COUNTS = ("connects", "accepts", "failed_connects", "error_answers", "other_failures", "unread")
 
 
-def list_flags(program: Path) -> list[str]:
-    """Returns the other flags of the DaemonSet, as far as this program has them. A released version lacks some."""
-    flags = re.findall(r"^ +- (--\S+)$", (CHECKOUT / "manifests/base/daemonset.yaml").read_text(), re.MULTILINE)
-    known = set(re.findall(r"--[a-z-]+", run(program, "run", "--help"))) - NODE_FLAGS
-    return [flag for flag in flags if flag.partition("=")[0] in known]
-
-
-class Daemon:
-    """A `mesh-tracer run` that knows the pods of the lab. The constructor returns when it is ready."""
+class DaemonMeter:
+    """The figures of a `mesh-tracer run` that knows the pods of the lab. The constructor returns when it is ready."""
 
     def __init__(self, lab: Lab, *flags: str) -> None:
         self.lab = lab
         self.folder = Path(tempfile.mkdtemp(prefix="daemon-", dir=lab.folder))
-        self.socket, self.journal = self.folder / "socket", self.folder / "journal"
-        self.cgroup = lab.add_cgroup(lab.cgroup / self.folder.name)
         (self.folder / "facts.json").write_text(json.dumps(describe_cluster(lab.pods)))
-        self.process = lab.spawn(
-            Place(lab.node.netns, self.cgroup), 0, lab.program, "run", "--facts", self.folder / "facts.json", "--node-name", NODE, "--cgroup", lab.cgroup,
-            "--socket", self.socket, "--journal", self.journal, "--inventory", self.folder / "inventory", "--listen", "127.0.0.1:9464",
-            *list_flags(lab.program), *flags, *os.environ.get("LOAD_DAEMON_FLAGS", "").split())
-        if not wait_until(self.is_ready, 30):
-            raise LabError(f"the daemon is not ready: {lab.read_log()}")
+        self.process = lab.spawn(lab.node, 0, RUN_DAEMON, lab.program, self.folder, self.folder / "facts.json", NODE, lab.cgroup,
+                                 *flags, *os.environ.get("LOAD_DAEMON_FLAGS", "").split())
+        if not self.process.stdout or not (line := self.process.stdout.readline()):
+            raise LabError(f"the daemon did not start: {lab.read_log()}")
+        started = json.loads(line)
+        self.pid, self.listen = int(started["pid"]), str(started["listen"])
+        self.socket, self.journal, self.cgroup = (Path(started[key]) for key in ("socket", "journal", "cgroup"))
 
     def require_running(self) -> None:
         if self.process.poll() is not None:
             raise LabError(f"the daemon ended with status {self.process.returncode}: {self.lab.read_log()}")
 
-    def is_ready(self) -> bool:
-        try:
-            return bool(self.read_status()["ready"])
-        except OSError:
-            return False
+    def send_signal(self, number: signal.Signals) -> None:
+        self.require_running()
+        os.kill(self.pid, number)
 
     def read_status(self) -> Json:
         self.require_running()
@@ -69,7 +57,7 @@ class Daemon:
 
     def sum_metric(self, name: str, **labels: str) -> int:
         """Returns the sum of the series of `meshtracer_NAME_total` that have these labels."""
-        fetch = "import http.client as h; c = h.HTTPConnection('127.0.0.1', 9464); c.request('GET', '/metrics'); print(c.getresponse().read().decode())"
+        fetch = f"import http.client as h; c = h.HTTPConnection('{self.listen}'); c.request('GET', '/metrics'); print(c.getresponse().read().decode())"
         metrics = run("nsenter", f"--net=/run/netns/{self.lab.node.netns}", sys.executable, "-c", fetch)
         series = (line for line in metrics.splitlines() if line.startswith(f"meshtracer_{name}_total{{"))
         return sum(int(float(line.split()[-1])) for line in series if all(f'{key}="{value}"' in line for key, value in labels.items()))
@@ -80,12 +68,12 @@ class Daemon:
     def read_memory_mib(self, name: str) -> float:
         """Returns a field of /proc/PID/status, such as VmRSS."""
         self.require_running()
-        return int(Path(f"/proc/{self.process.pid}/status").read_text().split(f"{name}:")[1].split()[0]) / 1024
+        return int(Path(f"/proc/{self.pid}/status").read_text().split(f"{name}:")[1].split()[0]) / 1024
 
     def read_maps_mib(self) -> float:
         """Returns the kernel memory of the eBPF maps, which counts towards a container's limit."""
         sizes = {}
-        for file in Path(f"/proc/{self.process.pid}/fdinfo").iterdir():
+        for file in Path(f"/proc/{self.pid}/fdinfo").iterdir():
             with contextlib.suppress(OSError):
                 fields = dict(line.partition(":")[::2] for line in file.read_text().splitlines())
                 if "map_id" in fields:
@@ -104,7 +92,7 @@ class Daemon:
         if not cgroup.exists():
             self.lab.add_cgroup(cgroup)
             self.lab.callback(self.process.kill)  # The process must end before its cgroup is removed.
-            (cgroup / "cgroup.procs").write_text(str(self.process.pid))
+            (cgroup / "cgroup.procs").write_text(str(self.pid))
         (cgroup / "cpu.cfs_period_us").write_text(str(CPU_PERIOD_US))
         (cgroup / "cpu.cfs_quota_us").write_text(str(quota or -1))
 
@@ -120,8 +108,7 @@ class Daemon:
 
     def stop(self) -> None:
         """Ends the daemon by SIGTERM, so that it writes the records that it still holds."""
-        self.require_running()
-        self.process.send_signal(signal.SIGTERM)
+        self.send_signal(signal.SIGTERM)
         self.process.wait(60)
 
     def read_records(self, client: Pod) -> list[Json]:

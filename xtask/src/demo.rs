@@ -82,7 +82,7 @@ pub(crate) fn run_demo(workspace: &Workspace, keep: bool, kube: bool) -> Result<
     let limit = if memory < MAX_MEMORY { "" } else { ", which is too much" };
     println!("mesh-tracer uses {:.1} MB of memory{limit}.", memory as f64 / 1e6);
     if keep {
-        print_instructions(&daemon, workspace);
+        print_instructions(&daemon, &programs, workspace);
         lab.child.wait().context("cannot read the exit status of the lab")?;
     }
     Ok(problems.is_empty() && memory < MAX_MEMORY)
@@ -155,9 +155,9 @@ fn read_lines(process: &mut ChildProcess) -> Result<Receiver<String>> {
 }
 
 /// Prints what to try while the mesh is running.
-fn print_instructions(daemon: &Daemon, workspace: &Workspace) {
+fn print_instructions(daemon: &Daemon, programs: &Path, workspace: &Workspace) {
     let from_here = |path: &Path| path.strip_prefix(workspace.root()).unwrap_or(path).display().to_string();
-    let (programs, folder) = (from_here(&daemon.programs), from_here(&daemon.folder));
+    let (programs, folder) = (from_here(programs), from_here(&daemon.folder));
     println!("\nThe mesh keeps running until Ctrl-C. Try these in another terminal, in this folder:");
     println!("  {programs}/mesh-tracer observe -f --socket {folder}/flows.sock");
     println!("  {programs}/mesh-tracer observe --rejected -o wide --journal {folder}/flows.jsonl");
@@ -458,7 +458,7 @@ fn check_call(
 
 /// Makes a call from the pod `from` and returns the client's result.
 fn run_client(daemon: &Daemon, from: &str, request: &Value) -> Result<Value> {
-    let program = daemon.programs.join("tracer-lab");
+    let program = daemon.program.with_file_name("tracer-lab");
     let mut command = Command::new(&program);
     command.args(["exec", "--uid", "2000", from, "--"]).arg(&program).arg("pod-client");
     command.stdin(Stdio::piped()).stdout(Stdio::piped());

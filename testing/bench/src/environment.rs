@@ -1,12 +1,12 @@
 //! Starts the daemon and the workloads that a benchmark measures.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
 use serde_json::Value;
-use tracer_harness::processes::{Daemon, FactsSource, pause};
+use tracer_harness::processes::{Daemon, DaemonBuilder, Deviation, FactsSource, pause};
 use tracer_harness::shell;
 use tracer_harness::workspace::{Profile, Workspace};
 
@@ -55,16 +55,26 @@ impl BenchEnvironment {
 
     /// Starts a daemon with the facts of the demo. It has no budget, so that it describes every connection of a load.
     pub(crate) fn start_daemon(&self, extra_args: &[&str]) -> Result<Daemon> {
-        Daemon::start(
-            &self.programs,
-            &self.folder,
-            FactsSource::File(&self.facts),
-            &[&[NO_BUDGET], extra_args].concat(),
-        )
+        self.start_version(&self.programs, &self.facts, &[&[NO_BUDGET], extra_args].concat())
     }
 
     pub(crate) fn start_daemon_without_facts(&self) -> Result<Daemon> {
-        Daemon::start(&self.programs, &self.folder, FactsSource::File(&self.no_facts), &[])
+        self.start_version(&self.programs, &self.no_facts, &[])
+    }
+
+    /// Starts the daemon in the folder `programs`, without the journal and the inventory of an earlier one.
+    pub(crate) fn start_version(&self, programs: &Path, facts: &Path, extra_args: &[&str]) -> Result<Daemon> {
+        for entry in fs::read_dir(&self.folder)? {
+            let name = entry?.file_name();
+            if name == Daemon::INVENTORY || name.to_string_lossy().starts_with(Daemon::JOURNAL) {
+                fs::remove_file(self.folder.join(name)).context("cannot remove a file of an earlier daemon")?;
+            }
+        }
+        let mut builder = DaemonBuilder::new(&programs.join("mesh-tracer"), FactsSource::File(facts));
+        if programs != self.programs {
+            builder = builder.deviate(Deviation::OlderProgram, "the benchmark compares with a released version");
+        }
+        builder.folder(&self.folder).args(extra_args).start()
     }
 
     /// Runs `tracer-lab` and returns its JSON output. Each run has its own network namespace, so that its sockets in

@@ -11,7 +11,7 @@ use std::{fs, thread};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::Value;
-use tracer_harness::processes::{ChildProcess, Daemon, FactsSource, pause};
+use tracer_harness::processes::{ChildProcess, Daemon, pause};
 use tracer_harness::shell;
 use tracer_harness::workspace::{Profile, Workspace};
 
@@ -103,12 +103,8 @@ impl VersionPair {
 
     /// Starts a daemon with an empty journal and without a budget, which a released version lacks.
     fn start_daemon(&self, programs: &Path) -> Result<Daemon> {
-        let BenchEnvironment { folder, facts, .. } = &self.environment;
-        for journal in ["flows.jsonl", "flows.jsonl.1"].map(|name| folder.join(name)).iter().filter(|it| it.exists()) {
-            fs::remove_file(journal).context("cannot remove an old journal")?;
-        }
         let flags: &[&str] = if programs == self.folders[0] { &[NO_BUDGET] } else { &[] };
-        Daemon::start(programs, folder, FactsSource::File(facts), &[&["--scope", "all"], flags].concat())
+        self.environment.start_version(programs, &self.environment.facts, &[&["--scope", "all"], flags].concat())
     }
 
     /// Runs `tracer-lab keep-alive` from this pod.

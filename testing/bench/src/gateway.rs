@@ -83,8 +83,6 @@ fn measure_load(
     report: &mut BenchReport,
 ) -> Result<()> {
     let journal = environment.folder.join("flows.jsonl");
-    // A missing journal is just as good.
-    drop(fs::remove_file(&journal));
     let daemon = environment.start_daemon(&["--scope", "all"])?;
     let before = read_cpu_time(daemon.pid())?;
     let wall = send_requests(environment, load, seconds)?;

@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 use serde_json::Value;
-use tracer_harness::processes::{ChildProcess, Daemon, FactsSource, command_with_death_signal, pause};
+use tracer_harness::processes::{ChildProcess, Daemon, command_with_death_signal, pause};
 use tracer_harness::shell;
 use tracer_harness::workspace::Workspace;
 
@@ -93,7 +93,7 @@ impl RunningMesh {
     }
 
     fn start_daemon(&self, programs: &Path, environment: &BenchEnvironment) -> Result<Daemon> {
-        Daemon::start(programs, &environment.folder, FactsSource::File(&self.facts), &[])
+        environment.start_version(programs, &self.facts, &[])
     }
 
     fn call(&self, calls: u32, rate: Option<u32>) -> Result<Value> {

@@ -114,20 +114,20 @@ fn measure_steady_load(environment: &BenchEnvironment, report: &mut BenchReport)
     );
     report.add("load of the daemon at this rate", "% of a core", Figure::new([cpu_seconds / wall * 100.0]));
     report.add("anonymous memory afterwards", "MB", Figure::new([tracer.rss_anon()? as f64 / 1e6]));
-    let stop = Figure::new([milliseconds_to_stop(environment, tracer, &rate)?]);
+    let stop = Figure::new([milliseconds_to_stop(environment, &tracer, &rate)?]);
     report.add_with_bound("SIGTERM to exit, at the same rate", "ms", stop, Bound::AtMost(2000.0));
     Ok(())
 }
 
 /// Measures the time from SIGTERM to the daemon's exit, while `tracer-lab storm` is opening connections.
-fn milliseconds_to_stop(environment: &BenchEnvironment, tracer: Daemon, rate: &str) -> Result<f64> {
+fn milliseconds_to_stop(environment: &BenchEnvironment, tracer: &Daemon, rate: &str) -> Result<f64> {
     let connections = (STEADY_RATE * 3).to_string();
     thread::scope(|scope| {
         let storm = scope.spawn(|| environment.run_lab(&["storm", "--connections", &connections, "--rate", rate]));
         pause();
         pause();
         let elapsed = shell::start_stopwatch();
-        drop(tracer);
+        tracer.stop()?;
         let elapsed = elapsed() * 1e3;
         match storm.join() {
             Ok(done) => done.map(|_| elapsed),

@@ -18,6 +18,7 @@ pub(crate) fn run_script(workspace: &Workspace, script: &str, LoadBenchArgs { wo
     let mut python = Command::new("python3");
     python.arg("-B").arg(workspace.root().join("testing/load").join(script));
     if !words.iter().any(|word| word == "--help" || word == "-h") {
+        python.env("RUN_DAEMON", workspace.build_programs(Profile::Dev, &["run-daemon"])?.join("run-daemon"));
         python.arg(workspace.build_programs(Profile::Release, &["mesh-tracer"])?.join("mesh-tracer"));
     }
     match python.args(words).status().context("cannot start python3")?.code() {

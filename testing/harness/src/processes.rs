@@ -1,44 +1,26 @@
 //! The processes that the demo and the benchmarks start: the mesh-tracer daemon, the lab, and an API server.
 
-use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Lines, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+mod daemon;
+
+use std::io::{BufRead, BufReader, Lines, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use serde_json::Value;
 
 use crate::workspace::Workspace;
+pub use daemon::{Daemon, DaemonBuilder, Deviation, FactsSource};
 
-const LOG_FILE: &str = "mesh-tracer.log";
-const SOCKET_FILE: &str = "flows.sock";
-/// The maximum number of polls until the daemon is ready. There are 100 polls a second. The limit is high, because in
-/// `cargo xtask bench cluster` the daemon must first read 100,000 pods.
-const MAX_POLLS: u32 = 6000;
+/// How long to wait for something that must happen. The limit only ends a test that hangs.
+const PATIENCE: Duration = Duration::from_mins(2);
 
 /// A child process. Dropping this value sends SIGTERM to the process. If its parent dies before the drop, the kernel
 /// sends SIGTERM instead (see `command_with_death_signal`).
 pub struct ChildProcess {
     pub child: Child,
-}
-
-/// A running mesh-tracer daemon that is ready.
-pub struct Daemon {
-    pub programs: PathBuf,
-    pub folder: PathBuf,
-    pub listen: SocketAddr,
-    process: ChildProcess,
-}
-
-/// The source of the daemon's facts.
-#[derive(Clone, Copy)]
-pub enum FactsSource<'a> {
-    File(&'a Path),
-    /// The API server of this kubeconfig.
-    Kube(&'a Path),
 }
 
 /// Starts the lab with the demo's mesh in the folder `mesh`. The lab makes the calls of the demo, prints the results as
@@ -48,82 +30,6 @@ pub fn start_lab(programs: &Path, mesh: &Path, is_quiet: bool) -> Result<ChildPr
     command.args(["run", "demo", "--json", "--keep", "--folder"]).arg(mesh);
     command.args(is_quiet.then_some("--quiet")).stdout(Stdio::piped());
     ChildProcess::start(command)
-}
-
-impl Daemon {
-    /// Starts a daemon and waits until it is ready. `extra_args` are additional flags of `mesh-tracer run`.
-    pub fn start(programs: &Path, folder: &Path, facts: FactsSource<'_>, extra_args: &[&str]) -> Result<Self> {
-        let listen = free_local_address()?;
-        let log = folder.join(LOG_FILE);
-        let mut command = command_with_death_signal(&programs.join("mesh-tracer"));
-        match facts {
-            FactsSource::File(file) => command.args(["run", "--facts"]).arg(file),
-            FactsSource::Kube(kubeconfig) => command.args(["run", "--kube"]).env("KUBECONFIG", kubeconfig),
-        };
-        command.args(["--node-name", "node-1", "--journal", "flows.jsonl"]);
-        // `SOCKET_FILE` is a relative path. The path of a Unix socket is limited to 108 bytes, and an absolute path
-        // into the checkout could be longer.
-        command.args(["--socket", SOCKET_FILE, "--listen", &listen.to_string()]).args(extra_args).current_dir(folder);
-        command.stderr(File::create(&log).with_context(|| format!("cannot create {}", log.display()))?);
-        let process = ChildProcess::start(command)?;
-        let mut daemon = Self { programs: programs.to_path_buf(), folder: folder.to_path_buf(), listen, process };
-        daemon.wait_until_ready()?;
-        Ok(daemon)
-    }
-
-    /// Returns the output of `mesh-tracer status`.
-    pub fn status(&self) -> Result<Value> {
-        let mut status = Command::new(self.programs.join("mesh-tracer"));
-        status.args(["status", "--socket", SOCKET_FILE, "--output", "json"]).current_dir(&self.folder);
-        // Ignore the exit status. It only shows whether the daemon has a problem, and the JSON output shows that too.
-        let output = status.output().context("cannot start mesh-tracer status")?;
-        serde_json::from_slice(&output.stdout).context("mesh-tracer status is not JSON")
-    }
-
-    /// Returns the daemon's private memory in bytes.
-    pub fn rss_anon(&self) -> Result<u64> {
-        self.status()?["memory"]["rss_anon_bytes"].as_u64().context("the status of mesh-tracer has no memory usage")
-    }
-
-    pub fn metrics(&self) -> Result<String> {
-        http_get(self.listen, "/metrics").context("mesh-tracer does not answer a scrape")
-    }
-
-    pub fn pid(&self) -> u32 {
-        self.process.child.id()
-    }
-
-    /// Starts `mesh-tracer observe` with these arguments.
-    pub fn observe(&self, args: &[&str], stdout: Stdio) -> Result<ChildProcess> {
-        let mut observe = command_with_death_signal(&self.programs.join("mesh-tracer"));
-        observe.args(["observe", "--socket", SOCKET_FILE]).args(args).current_dir(&self.folder);
-        observe.stdout(stdout).stderr(Stdio::null());
-        ChildProcess::start(observe)
-    }
-
-    /// Returns what `mesh-tracer why` prints.
-    pub fn why(&self, args: &[&str]) -> Result<String> {
-        let mut why = command_with_death_signal(&self.programs.join("mesh-tracer"));
-        crate::shell::read_output(why.args(["why", "--socket", SOCKET_FILE]).args(args).current_dir(&self.folder))
-    }
-
-    fn wait_until_ready(&mut self) -> Result<()> {
-        for _ in 0..MAX_POLLS {
-            if let Some(status) = self.process.child.try_wait().context("cannot read the exit status of mesh-tracer")? {
-                bail!("mesh-tracer ended with {status}:\n{}", self.read_log());
-            }
-            if http_get(self.listen, "/readyz").is_ok_and(|response| response.starts_with("HTTP/1.1 200")) {
-                return Ok(());
-            }
-            #[expect(clippy::disallowed_methods, reason = "polls, because readiness is only available over HTTP")]
-            thread::sleep(Duration::from_millis(10));
-        }
-        bail!("mesh-tracer is not ready after {} s:\n{}", MAX_POLLS / 100, self.read_log())
-    }
-
-    fn read_log(&self) -> String {
-        fs::read_to_string(self.folder.join(LOG_FILE)).unwrap_or_default()
-    }
 }
 
 impl ChildProcess {
@@ -158,19 +64,18 @@ pub fn command_with_death_signal(program: &Path) -> Command {
     command
 }
 
-/// Returns a local address with a free port.
-fn free_local_address() -> Result<SocketAddr> {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).context("no free port on 127.0.0.1")?;
-    listener.local_addr().context("cannot read the port of a socket")
-}
-
-fn http_get(listen: SocketAddr, path: &str) -> std::io::Result<String> {
-    let mut connection = TcpStream::connect_timeout(&listen, Duration::from_secs(1))?;
-    connection.set_read_timeout(Some(Duration::from_secs(1)))?;
-    write!(connection, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
-    let mut response = String::new();
-    connection.read_to_string(&mut response)?;
-    Ok(response)
+/// Repeats `attempt` until it returns a value. Returns `None` after `PATIENCE`.
+pub fn poll<T>(mut attempt: impl FnMut() -> Option<T>) -> Option<T> {
+    let elapsed = crate::shell::start_stopwatch();
+    loop {
+        let value = attempt();
+        if value.is_some() || elapsed() > PATIENCE.as_secs_f64() {
+            return value;
+        }
+        // The pauses grow, so that a long wait leaves the processor to other tests.
+        #[expect(clippy::disallowed_methods, reason = "polls, because there is no notification")]
+        thread::sleep(Duration::from_secs_f64((elapsed() / 20.0).clamp(0.005, 0.5)));
+    }
 }
 
 /// mesh-tracer's ServiceAccount, as `namespace/name`. `manifests/base/rbac.yaml` binds its roles to this account.

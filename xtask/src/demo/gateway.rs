@@ -53,7 +53,7 @@ fn listener_without_routes() -> Value {
 
 /// Calls the gateway, and prints the answer of `why` for its host. Returns what is wrong with that answer.
 pub(super) fn call_and_ask(daemon: &Daemon) -> Result<Option<String>> {
-    let lab = daemon.programs.join("tracer-lab");
+    let lab = daemon.program.with_file_name("tracer-lab");
     let mut client = Command::new(&lab);
     client.args(["exec", "--uid", "2000", CLIENT, "--"]).arg(&lab).args(["pod-session", ADDRESS, "--host", HOST, "/"]);
     println!("\nAn ingress gateway answers {} for {HOST}:", shell::read_output(&mut client)?.trim());

@@ -1,20 +1,18 @@
 //! The attacked daemon, and the network that it shares with a kubelet and a hostile pod.
 
 use socket2::{Domain, Socket, Type};
-use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Read, Write};
+use std::fs;
+use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpStream};
-use std::os::unix::net::UnixStream;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
-use std::time::{Duration, Instant};
-use tracer_api::{Line, Record, Status};
+use std::time::Duration;
+use tracer_api::{Line, Record};
+use tracer_harness::processes::{Daemon, DaemonBuilder, Deviation, FactsSource, poll};
+use tracer_lab::Mesh;
 
-/// The size limit of the journal. The journal is rotated when it reaches half of this limit. `Daemon::stop` checks that
-/// no rotation happened. Even during an attack, the journal should stay small, because the daemon combines similar
-/// flows of a pod into one record.
-const JOURNAL: &str = "16MiB";
+/// Even during an attack, the journal stays small, because the daemon combines similar flows of a pod into one record.
+const MAX_JOURNAL: usize = 8 << 20;
 /// The interval between two requests to `/livez`.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -24,11 +22,6 @@ pub(crate) const DAEMON: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(10, 99, 
 const KUBELET: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 2);
 /// The address of a hostile pod that can connect to the daemon.
 pub(crate) const STRANGER: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 3);
-
-pub(crate) struct Daemon {
-    child: Child,
-    folder: tempfile::TempDir,
-}
 
 /// Moves this thread, and all threads and processes that it starts, into a new network namespace with the three
 /// addresses above.
@@ -49,92 +42,53 @@ pub(crate) fn connect(from: Ipv4Addr) -> TcpStream {
     socket.into()
 }
 
-impl Daemon {
-    pub(crate) fn start(facts: &Path) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let mut command = Command::new(tracer_tests::mesh_tracer());
-        command.args(["run", "--node-name", "node-1", "--journal", "flows.jsonl", "--journal-size", JOURNAL]);
-        command.args(["--tape", "tape", "--socket", "flows.sock", "--listen", &DAEMON.to_string(), "--facts"]);
-        let mut child = command.arg(facts).current_dir(&folder).stderr(Stdio::piped()).spawn().unwrap();
-        let mut log = BufReader::new(child.stderr.take().unwrap());
-        let mut line = String::new();
-        while !line.contains("INFO ready") {
-            line.clear();
-            assert!(log.read_line(&mut line).unwrap() > 0, "mesh-tracer did not become ready");
-        }
-        // Continue to read, because the daemon would block on a full pipe.
-        let mut rest = File::create(folder.path().join("log")).unwrap();
-        std::thread::spawn(move || std::io::copy(&mut log, &mut rest));
-        Self { child, folder }
-    }
-
-    /// Requests `/livez` as a kubelet does, with a new connection each time. Repeats the request until the channel
-    /// `ended` is closed. Returns the time that each answer took.
-    #[expect(clippy::disallowed_methods, reason = "the test measures how long an answer takes")]
-    pub(crate) fn probe_until(ended: &Receiver<()>) -> Vec<Duration> {
-        let mut durations = Vec::new();
-        while ended.recv_timeout(PROBE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-            let started = Instant::now();
-            let mut stream = connect(KUBELET);
-            stream.write_all(b"GET /livez HTTP/1.1\r\nhost: n1\r\nconnection: close\r\n\r\n").unwrap();
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).unwrap();
-            durations.push(started.elapsed());
-            assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-        }
-        durations
-    }
-
-    /// Returns the size of the daemon's anonymous memory in bytes.
-    pub(crate) fn memory(&self) -> u64 {
-        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
-        line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
-    }
-
-    pub(crate) fn status(&self) -> Status {
-        Status::from_line(&self.ask(r#""status""#)).unwrap()
-    }
-
-    pub(crate) fn explain(&self, id: &str) -> String {
-        self.ask(&format!(r#"{{"explain":"{id}"}}"#))
-    }
-
-    /// Waits until `is_complete` accepts the backlog. Returns the backlog and the waiting time.
-    #[expect(clippy::disallowed_methods, reason = "the test measures how late the records are")]
-    pub(crate) fn wait_for_backlog(&self, is_complete: impl Fn(&[Record]) -> bool) -> (Vec<Record>, Duration) {
-        let started = Instant::now();
-        let backlog = || parse_records(&self.ask(r#"{"observe":{"backlog":"all","follow":false}}"#));
-        let found = (0..1000).map(|_| backlog()).find(|records| is_complete(records));
-        (found.expect("flows are missing in the backlog"), started.elapsed())
-    }
-
-    /// Stops the daemon, and checks that a replay of its tape prints the lines of its journal. Returns the records.
-    pub(crate) fn stop(&mut self) -> Vec<Record> {
-        assert!(Command::new("kill").arg(self.child.id().to_string()).status().unwrap().success());
-        assert!(self.child.wait().unwrap().success());
-        let journal = fs::read_to_string(self.folder.path().join("flows.jsonl")).unwrap();
-        assert!(!self.folder.path().join("flows.jsonl.1").exists(), "the records filled half of the journal");
-        let mut replay = Command::new(tracer_tests::mesh_tracer());
-        let replayed = replay.args(["replay", "tape"]).current_dir(&self.folder).output().unwrap();
-        assert!(replayed.stdout == journal.as_bytes(), "the replay of the tape differs from the journal");
-        parse_records(&journal)
-    }
-
-    fn ask(&self, request: &str) -> String {
-        let mut stream = UnixStream::connect(self.folder.path().join("flows.sock")).unwrap();
-        writeln!(stream, "{request}").unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        answer
-    }
+pub(crate) fn start_daemon(mesh: &Mesh) -> Daemon {
+    DaemonBuilder::new(tracer_tests::mesh_tracer(), FactsSource::File(&mesh.facts()))
+        .node_cgroup(mesh.cgroup())
+        .args(&["--tape", "tape"])
+        .deviate(Deviation::Flag(&format!("--listen={DAEMON}")), "it has a pod's address in the test's network")
+        .start()
+        .unwrap()
 }
 
-impl Drop for Daemon {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+/// Returns the CPU time that the daemon has used. Unlike wall time, it does not grow with other load on the machine.
+fn read_cpu_time(daemon: &Daemon) -> Duration {
+    let stat = fs::read_to_string(daemon.cgroup().join("cpu.stat")).unwrap();
+    Duration::from_micros(stat.lines().find_map(|line| line.strip_prefix("usage_usec ")).unwrap().parse().unwrap())
+}
+
+/// Requests `/livez` as a kubelet does, with a new connection each time. Repeats the request until the channel `ended`
+/// is closed. Returns the CPU time that the daemon used before each answer.
+pub(crate) fn probe_until(daemon: &Daemon, ended: &Receiver<()>) -> Vec<Duration> {
+    let mut durations = Vec::new();
+    while ended.recv_timeout(PROBE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        let mut stream = connect(KUBELET);
+        stream.write_all(b"GET /livez HTTP/1.1\r\nhost: n1\r\nconnection: close\r\n\r\n").unwrap();
+        let before = read_cpu_time(daemon);
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).unwrap();
+        durations.push(read_cpu_time(daemon).saturating_sub(before));
+        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     }
+    durations
+}
+
+/// Waits until `is_complete` accepts the backlog. Returns the backlog, and the CPU time that the daemon used meanwhile.
+pub(crate) fn wait_for_backlog(daemon: &Daemon, is_complete: impl Fn(&[Record]) -> bool) -> (Vec<Record>, Duration) {
+    let before = read_cpu_time(daemon);
+    let backlog = || parse_records(&daemon.ask(r#"{"observe":{"backlog":"all","follow":false}}"#).unwrap());
+    let found = poll(|| Some(backlog()).filter(|records| is_complete(records)));
+    (found.expect("flows are missing in the backlog"), read_cpu_time(daemon).saturating_sub(before))
+}
+
+/// Stops the daemon, and checks that a replay of its tape prints the lines of its journal. Returns the records.
+pub(crate) fn stop_and_read(daemon: &Daemon) -> Vec<Record> {
+    daemon.stop().unwrap();
+    let journal = daemon.journal().unwrap();
+    assert!(journal.len() < MAX_JOURNAL, "the journal has {} bytes", journal.len());
+    let replayed = Command::new(&daemon.program).arg("replay").arg(daemon.path("tape")).output().unwrap();
+    assert!(replayed.stdout == journal.as_bytes(), "the replay of the tape differs from the journal");
+    parse_records(&journal)
 }
 
 fn parse_records(lines: &str) -> Vec<Record> {

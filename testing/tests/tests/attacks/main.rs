@@ -8,7 +8,7 @@
 
 mod daemon;
 
-use daemon::{DAEMON, Daemon, STRANGER, connect, enter_network};
+use daemon::{DAEMON, STRANGER, connect, enter_network, probe_until, start_daemon, stop_and_read, wait_for_backlog};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::panic::resume_unwind;
@@ -16,7 +16,8 @@ use std::sync::mpsc::sync_channel;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
-use tracer_api::Record;
+use tracer_api::{Record, Status};
+use tracer_harness::processes::Daemon;
 use tracer_lab::{Call, CallOrigin, CallRequest, CallResult, Mesh, MeshOptions, Pod};
 
 const SCRAPE: &[u8] = b"GET /metrics HTTP/1.1\r\nhost: n1\r\nconnection: close\r\n\r\n";
@@ -36,7 +37,7 @@ fn a_port_scan() {
 fn unanswered_syns() {
     AttackedMesh::run(|lab| {
         lab.attack(1..=4000, |request, port| {
-            request.to = ([10, 244, 1, 99], port).into();
+            request.to = lab.mesh.translate(&format!("10.244.1.99:{port}")).parse().unwrap();
             request.connect_timeout_ms = Some(300);
         });
     });
@@ -58,7 +59,7 @@ fn idle_connections() {
 fn a_host_of_a_thousand_labels() {
     AttackedMesh::run(|lab| {
         lab.attack_from("shop/cart-0", 0..3000, |request, _| {
-            request.to = ([10, 244, 1, 70], 8080).into();
+            request.to = lab.mesh.translate("10.244.1.70:8080").parse().unwrap();
             request.host = Some("a.".repeat(990));
         });
     });
@@ -87,8 +88,7 @@ fn connections_to_the_metrics_port() {
     });
 }
 
-/// Only one mesh may run at a time. All meshes use the same addresses, and a daemon traces the connections of the whole
-/// machine.
+/// Under `cargo test`, the attacks take turns, because they share one process's limit of open files.
 static ALONE: Mutex<()> = Mutex::new(());
 
 /// The id of the good pod's call in the lab's mesh. The call is a Prometheus scrape that is rejected.
@@ -100,16 +100,15 @@ const INTERVAL: Duration = Duration::from_millis(20);
 /// The number of calls that the attacker makes at the same time. Each call needs a file descriptor.
 const AT_ONCE: usize = 500;
 const MAX_MEMORY: u64 = 128 << 20;
-/// The limit for the median time that `/livez` takes. The longest time must be below `KUBELET_TIMEOUT`.
+/// The limit for the median CPU time of the daemon until it answers `/livez`. The longest is below `KUBELET_TIMEOUT`.
 const MEDIAN_LIMIT: Duration = Duration::from_millis(100);
 const KUBELET_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest time that the good pod's last record may take to appear in the backlog. A verdict waits up to two
-/// seconds for evidence.
+/// The most CPU time that the daemon may need after the attack, until the good pod's last record is in the backlog.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct AttackedMesh {
-    mesh: Mesh,
     daemon: Daemon,
+    mesh: Mesh,
 }
 
 impl AttackedMesh {
@@ -123,14 +122,14 @@ impl AttackedMesh {
 
     fn run_in_network(attack: impl FnOnce(&Self)) {
         enter_network();
-        let mesh = Mesh::up("demo", &MeshOptions::default()).unwrap_or_else(|error| panic!("{error:#}"));
-        let daemon = Daemon::start(&mesh.facts());
-        let lab = Self { mesh, daemon };
+        let mesh = Mesh::up_in_own_range("demo", &MeshOptions::default()).unwrap_or_else(|error| panic!("{error:#}"));
+        let daemon = start_daemon(&mesh);
+        let lab = &Self { daemon, mesh };
         let (running, ended) = sync_channel(0);
         let (good, probes) = thread::scope(|threads| {
-            let probes = threads.spawn(move || Daemon::probe_until(&ended));
+            let probes = threads.spawn(move || probe_until(&lab.daemon, &ended));
             let good = threads.spawn(|| lab.make_good_calls());
-            attack(&lab);
+            attack(lab);
             let good = good.join().unwrap();
             drop(running);
             (good, probes.join().unwrap())
@@ -169,25 +168,26 @@ impl AttackedMesh {
         calls.into_iter().zip(results).collect()
     }
 
-    fn check(self, good: &[(Call, CallResult)], mut probes: Vec<Duration>) {
-        let Self { mesh: _mesh, mut daemon } = self;
-        let memory = daemon.memory();
+    fn check(&self, good: &[(Call, CallResult)], mut probes: Vec<Duration>) {
+        let daemon = &self.daemon;
+        let memory = daemon.rss_anon().unwrap();
         assert!(memory < MAX_MEMORY, "{memory} bytes");
         probes.sort();
         let (median, slowest) = (probes[probes.len() / 2], probes[probes.len() - 1]);
         assert!(median < MEDIAN_LIMIT && slowest < KUBELET_TIMEOUT, "/livez took {median:?}, and {slowest:?} at worst");
-        let status = daemon.status();
+        let status = Status::from_line(&daemon.ask(r#""status""#).unwrap()).unwrap();
         let events = status.events.iter().map(|event| (&*event.kind, event.lost + event.malformed));
         assert_eq!(events.filter(|(_, lost)| *lost > 0).collect::<Vec<_>>(), []);
-        let (records, delay) = daemon
-            .wait_for_backlog(|records| good.iter().all(|(call, result)| find_record(records, call, result).is_some()));
+        let (records, delay) = wait_for_backlog(daemon, |records| {
+            good.iter().all(|(call, result)| find_record(records, call, result).is_some())
+        });
         assert!(delay < RECORD_TIMEOUT, "the last flows were recorded after {delay:?}");
         for (call, result) in good {
             let record = check_record(&records, call, result);
-            let answer = daemon.explain(&record.id);
+            let answer = daemon.ask(&format!(r#"{{"explain":"{}"}}"#, record.id)).unwrap();
             assert!(answer.contains(r#""steps":[{"#), "{answer}");
         }
-        let journal = daemon.stop();
+        let journal = stop_and_read(daemon);
         for (call, result) in good {
             check_record(&journal, call, result);
         }

@@ -24,7 +24,7 @@ mod scraper;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OnceCell;
@@ -189,7 +189,15 @@ impl TestWatcher {
 /// disturb the others starts its own server.
 async fn shared_server() -> &'static ApiServer {
     static SERVER: OnceCell<ApiServer> = OnceCell::const_new();
-    SERVER.get_or_init(async || start_server(ApiServerOptions::default()).await).await
+    let start = async || {
+        #[expect(clippy::disallowed_methods, reason = "nextest starts a process for each test, and names their run")]
+        let Ok(run) = std::env::var("NEXTEST_RUN_ID") else { return start_server(ApiServerOptions::default()).await };
+        let note = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("api-server-{run}"));
+        let roles = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&roles, render_roles()).unwrap();
+        ApiServer::share(&note, std::os::unix::process::parent_id(), roles.path(), &account()).unwrap()
+    };
+    SERVER.get_or_init(start).await
 }
 
 async fn start_server(options: ApiServerOptions) -> ApiServer {
@@ -253,13 +261,16 @@ fn account() -> ServiceAccount {
     ServiceAccount::new(NAMESPACE, "mesh-tracer")
 }
 
-/// Creates the daemon's ServiceAccount and RBAC roles, the same as in `manifests/base/rbac.yaml`.
+/// Returns the daemon's ServiceAccount and RBAC roles, with the Role in `istio-system`.
+fn render_roles() -> String {
+    Rbac { namespace: NAMESPACE.to_owned(), istio: IstioInstallation::default(), events: false }.manifest()
+}
+
 async fn apply_roles(server: &ApiServer) {
     for name in [NAMESPACE, "istio-system"] {
         server.admin().apply(&namespace(name)).await.unwrap();
     }
-    let rbac = Rbac { namespace: NAMESPACE.to_owned(), istio: IstioInstallation::default(), events: false };
-    for object in parse_objects(&rbac.manifest()).unwrap() {
+    for object in parse_objects(&render_roles()).unwrap() {
         server.admin().apply(&object).await.unwrap();
     }
 }
@@ -278,7 +289,8 @@ async fn write_kubeconfig(server: &ApiServer, account: &ServiceAccount, url: &st
 fn write_file(server: &ApiServer, text: &str) -> PathBuf {
     use std::sync::atomic::{AtomicU32, Ordering};
     static FILES: AtomicU32 = AtomicU32::new(0);
-    let file = server.folder().join(format!("kubeconfig-{}", FILES.fetch_add(1, Ordering::Relaxed)));
+    let file =
+        server.folder().join(format!("kubeconfig-{}-{}", std::process::id(), FILES.fetch_add(1, Ordering::Relaxed)));
     fs::write(&file, text).unwrap();
     file
 }

@@ -224,6 +224,9 @@ async fn sends_few_requests_to_a_server_that_does_not_answer() {
     watcher.poll_until("the other requests", || count_lookups(&proxy) >= 4 && lists() >= 12).await;
     watcher.outwait_backoff().await;
     assert_eq!((count_lookups(&proxy), lists()), (4, 12), "four look-ups, and three lists for each of four namespaces");
+    // Otherwise, the watches end only after each queued request has timed out.
+    proxy.set_fault(Fault::None);
+    proxy.close_connections();
     watcher.stop().await;
 }
 

@@ -6,12 +6,14 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
-/// The checks take turns, because two floods at once could exceed the machine's limits of sockets.
+/// The checks take turns, because two floods at once could exceed the machine's limits of sockets. Under
+/// nextest, `.config/nextest.toml` does this.
 static ALONE: Mutex<()> = Mutex::new(());
 
 fn check(arguments: &str) {
     let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let mut python = Command::new("python3");
+    python.env("RUN_DAEMON", tracer_tests::mesh_tracer().with_file_name("run-daemon"));
     python.arg("-B").arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../load/run.py")).arg(tracer_tests::mesh_tracer());
     let output =
         python.args(["--only-counts=1", "--time-limit=300"]).args(arguments.split(' ')).output().expect("python3");

@@ -1,14 +1,14 @@
 //! A daemon whose cgroup mount lacks pods of its node. It sees their sockets, but not their payload.
 
 use crate::find_call;
-use crate::mesh_run::{ALONE, Daemon};
+use crate::mesh_run::{build_unfolded, start_mesh, stop_and_read, wait_for_metric};
 use crate::platforms::make_calls;
 use crate::score::Score;
 use serde_json::Value;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
-use std::sync::PoisonError;
+use tracer_harness::processes::{Daemon, Deviation};
 use tracer_lab::{Mesh, MeshOptions};
 
 const CALLS: [&str; 5] = ["http-svc", "auto-http-podip", "tcp-tcp", "undeclared-http", "n-tcp"];
@@ -30,8 +30,7 @@ fn the_cgroup_of_one_pod_is_loud() {
 }
 
 fn check_blind(title: &str, choose_mount: impl FnOnce(&Mesh) -> String) {
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-    let mesh = Mesh::up("basic", &MeshOptions::default()).unwrap_or_else(|error| panic!("{error:#}"));
+    let mesh = start_mesh("basic", &MeshOptions::default());
     let (mount, facts) = (choose_mount(&mesh), mesh.facts().display().to_string());
     let whole = mesh.nodes()[0].cgroup.display().to_string();
     for with_facts in [&[][..], &["--facts", &facts, "--node-name", "node-1"]] {
@@ -43,12 +42,17 @@ fn check_blind(title: &str, choose_mount: impl FnOnce(&Mesh) -> String) {
         }
     }
 
-    let daemon = Daemon::start(&format!("blind-{title}"), &mesh.facts(), &["--cgroup", &mount, "--inventory", "seen"]);
+    let daemon = build_unfolded(&format!("blind-{title}"), &mesh, &mesh.facts())
+        .deviate(Deviation::Flag(&format!("--cgroup={mount}")), "a wrong mount is the subject")
+        .start_unready()
+        .expect("a daemon");
     let folder = daemon.folder.clone();
-    daemon.wait_for_log("not ready yet");
+    daemon.wait_for_log("not ready yet").expect("a line");
     assert!(daemon.log().contains(&format!("WARN the cgroup mount {mount} lacks")), "{}", daemon.log());
-    assert!(!daemon.log().contains("INFO ready") && daemon.get("/readyz").starts_with("HTTP/1.1 503"));
-    assert_eq!(daemon.metric("meshtracer_cgroup_blind "), "meshtracer_cgroup_blind 1");
+    assert!(
+        !daemon.log().contains("INFO ready") && daemon.get("/readyz").expect("an answer").starts_with("HTTP/1.1 503")
+    );
+    assert_eq!(wait_for_metric(&daemon, "meshtracer_cgroup_blind "), "meshtracer_cgroup_blind 1");
     let status = run(&folder, &["status", "--socket", "flows.sock"]);
     assert!(!status.status.success() && String::from_utf8_lossy(&status.stdout).contains(&mount), "{status:?}");
     let calls = make_calls(&mesh, &CALLS.map(|id| find_call(mesh.calls(), id)));
@@ -60,12 +64,12 @@ fn check_blind(title: &str, choose_mount: impl FnOnce(&Mesh) -> String) {
     };
     assert_gap(&["why", "shop/client", "--socket", "flows.sock"]);
     assert_gap(&["impact", "--strict", "--facts", &facts, "--socket", "flows.sock"]);
-    let (_, journal) = daemon.stop_and_read();
+    let (_, journal) = stop_and_read(&daemon);
     for source in [["--journal", "flows.jsonl"], ["--tape", "tape"]] {
         assert_gap(&[&["why", "shop/client"], &source[..]].concat());
         assert_gap(&[&["impact", "--strict", "--facts", &facts], &source[..]].concat());
     }
-    assert_gap(&["impact", "--strict", "--facts", &facts, "--inventory", "seen"]);
+    assert_gap(&["impact", "--strict", "--facts", &facts, "--inventory", Daemon::INVENTORY]);
 
     let mut score = Score::new("basic", title);
     for tested in &calls {

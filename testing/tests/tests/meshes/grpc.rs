@@ -1,14 +1,13 @@
 //! The errors of one gRPC channel that has worked before, through two real sidecars.
 
-use crate::mesh_run::{ALONE, Daemon};
+use crate::mesh_run::{build_daemon, start_daemon, start_mesh, stop_and_read};
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::PoisonError;
 use tracer_api::Record;
-use tracer_lab::{Mesh, MeshOptions, PodName};
+use tracer_lab::{MeshOptions, PodName};
 
 const ADDRESS: &str = "10.244.1.20:9500";
 const AUTHORITY: &str = "db.data.svc.cluster.local:9500";
@@ -32,19 +31,18 @@ fn run(command: &mut Command) -> String {
 
 #[test]
 fn counts_each_error_among_a_hundred_streams() {
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-    let mesh = Mesh::up("strict", &MeshOptions::default()).expect("a mesh");
-    let daemon = Daemon::start("grpc", &mesh.facts(), &[]);
+    let mesh = start_mesh("strict", &MeshOptions::default());
+    let daemon = start_daemon(build_daemon("grpc", &mesh, &mesh.facts()));
+    mesh.prioritize(&[]).expect("a running mesh");
     let client = mesh.pod(&PodName::new("shop", "client")).expect("the client");
     let mut calls = client.command(2000, tracer_tests::mesh_tracer().with_file_name("tracer-lab"));
-    run(calls.args(["grpc", "--to", ADDRESS, "--authority", AUTHORITY, "--calls", "3000"]));
-    assert_eq!(count_failures(&daemon.stop_and_read().1), [(("application-error", Some(13)), 30)].into());
+    run(calls.args(["grpc", "--to", &mesh.translate(ADDRESS), "--authority", AUTHORITY, "--calls", "3000"]));
+    assert_eq!(count_failures(&stop_and_read(&daemon).1), [(("application-error", Some(13)), 30)].into());
 }
 
 #[test]
 #[ignore = "full: needs gRPC's Python library and an older Envoy"]
 fn counts_the_errors_and_resets_of_the_python_library_with_both_envoys() {
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
     let wheels = tests.join("../../.setup/grpc");
     // The lab's own application leaves the port to Python, and the routes get a timeout that the facts do not have.
@@ -59,20 +57,20 @@ fn counts_the_errors_and_resets_of_the_python_library_with_both_envoys() {
     }
     for (envoy, code) in [(Some(wheels.join("envoy/_bin/envoy")), 0), (None, 2)] {
         let options = MeshOptions { envoy, folder: Some(folder.clone()), ..MeshOptions::default() };
-        let mesh = Mesh::up("strict", &options).expect("a mesh");
+        let mesh = start_mesh("strict", &options);
         let peer = |namespace, name| {
             let mut python = mesh.pod(&PodName::new(namespace, name)).expect("a pod").command(0, "python3");
             python.arg(tests.join("tests/meshes/grpc/peer.py")).env("PYTHONPATH", &wheels);
             python
         };
-        let daemon = Daemon::start("python", &mesh.facts(), &[]);
+        let daemon = start_daemon(build_daemon("python", &mesh, &mesh.facts()));
         let mut server =
             peer("data", "db-0").arg("serve").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("a server");
         assert!(BufReader::new(server.stdout.take().expect("a pipe")).lines().next().is_some(), "no server");
         let requests = [&["work"][..], &["refuse"; 20], &["work"], &["fail"; 5], &["linger"; 3], &["work"]].concat();
-        let failed = run(peer("shop", "client").args([ADDRESS, AUTHORITY]).args(requests));
+        let failed = run(peer("shop", "client").args([&mesh.translate(ADDRESS), AUTHORITY]).args(requests));
         assert_eq!(failed.lines().count(), 28, "{failed}");
-        let (_, records) = daemon.stop_and_read();
+        let (_, records) = stop_and_read(&daemon);
         server.wait().expect("the server ends with its input");
         let expected =
             [(("application-error", Some(13)), 20), (("application-error", Some(14)), 5), (("answer-cut", None), 3)];

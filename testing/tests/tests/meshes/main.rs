@@ -6,7 +6,8 @@
 //! show the verdicts of a daemon that sees only the source, or only the destination.
 //!
 //! Needs root, Envoy and the program `tracer-lab` (`cargo build -p tracer-lab`), and fails without them. With
-//! `MESH_TRACER_KEEP_TAPES=1`, the new tapes replace the tapes in `testing/data/tapes`, which other tests replay.
+//! `MESH_TRACER_KEEP_TAPES=1`, the new tapes replace the tapes in `testing/data/tapes`, which other tests replay. All
+//! meshes then have the same addresses, so add `-- --test-threads=1`.
 
 mod ambient;
 mod blind;
@@ -32,6 +33,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use tracer_api::Record;
+use tracer_harness::processes::poll;
 use tracer_lab::prometheus::Prometheus;
 use tracer_lab::{Call, Mesh, MeshOptions};
 
@@ -104,8 +106,9 @@ fn reports_stale_facts_that_contradict_the_kernel() {
 #[test]
 fn a_real_prometheus_shows_a_rejected_call_with_its_cause() {
     let query = "sum by (source_workload, destination_workload, reason, cause) (meshtracer_flow_rejections_total)";
-    let rejected = MeshRun::inspect("demo", &["prometheus-plain"], |target, folder| {
-        let prometheus = Prometheus::start("mesh-tracer", target, None, folder).expect("Prometheus runs");
+    let rejected = MeshRun::inspect("demo", "prometheus", &["prometheus-plain"], |daemon| {
+        let prometheus =
+            Prometheus::start("mesh-tracer", daemon.listen, None, &daemon.folder).expect("Prometheus runs");
         prometheus.wait_for_result(query).expect("Prometheus has scraped a rejection")
     });
     let [one] = &rejected[..] else { panic!("{rejected:?}") };
@@ -119,22 +122,19 @@ fn a_real_prometheus_shows_a_rejected_call_with_its_cause() {
 #[test]
 fn all_commands_of_why_together_repair_its_calls() {
     const CALLS: [&str; 3] = ["prometheus-plain", "prometheus-http-named", "es-transport"];
-    let mesh_tracer = || Command::new(tracer_tests::mesh_tracer());
-    let why = MeshRun::inspect("demo", &CALLS, |_, folder| {
+    let why = MeshRun::inspect("demo", "why", &CALLS, |daemon| {
         let ask = || {
-            let mut why = mesh_tracer();
-            why.args(["why", "search/es", "-o", "json", "--socket", "flows.sock"]).current_dir(folder);
+            let mut why = daemon.client(&["why", "search/es", "-o", "json"]);
             serde_json::from_slice::<Value>(&why.output().expect("mesh-tracer runs").stdout).expect("an answer")
         };
         // The daemon reports each verdict a moment after the call, so repeat `why` until its answer has all calls.
         let is_complete =
             |why: &Value| why["troubles"].as_array().is_some_and(|troubles| troubles.len() == CALLS.len());
-        let answer = (0..1000).map(|_| ask()).find(is_complete).expect("each call has its cause");
+        let answer = poll(|| Some(ask()).filter(is_complete)).expect("each call has its cause");
         // Only the daemon's facts distinguish an idle workload from a wrong name.
         let since = answer["covered_since"].as_str().expect("a time");
         for (name, gap) in [("data/etcd", None), ("data/ectd", Some("unknown-name"))] {
-            let mut why = mesh_tracer();
-            why.args(["why", name, "--since", since, "-o", "json", "--socket", "flows.sock"]).current_dir(folder);
+            let mut why = daemon.client(&["why", name, "--since", since, "-o", "json"]);
             let idle: Value =
                 serde_json::from_slice(&why.output().expect("mesh-tracer runs").stdout).expect("an answer");
             // The kernel skips a hook now and then, whatever the test does.
@@ -163,7 +163,7 @@ fn all_commands_of_why_together_repair_its_calls() {
     let calls = read("calls.jsonl");
     let asked = calls.lines().filter(|line| CALLS.iter().any(|id| line.contains(&format!("{id:?}"))));
     let questions = file("calls.jsonl", &asked.collect::<Vec<_>>().join("\n"));
-    let mut explain = mesh_tracer();
+    let mut explain = Command::new(tracer_tests::mesh_tracer());
     explain.args(["explain", "-o", "json", "--facts"]).arg(facts).arg("--batch").arg(questions);
     let answers = String::from_utf8(explain.output().expect("mesh-tracer runs").stdout).expect("answers are text");
     assert_eq!(answers.lines().count(), CALLS.len());
@@ -178,10 +178,14 @@ fn all_commands_of_why_together_repair_its_calls() {
 fn trap_13_joins_captured_connections_with_changed_ports() {
     let ids = ["tcp-tcp", "auto-tcp", "auto-http-podip", "undeclared-tcp", "undeclared-http"];
     let choose = |mesh: &Mesh| {
-        let chosen: Vec<_> = ids.iter().map(|id| find_call(mesh.calls(), id)).collect();
-        chosen.into_iter().cycle().take(2000).collect()
+        let mut chosen: Vec<_> = ids.iter().map(|id| find_call(mesh.calls(), id)).collect();
+        // A client that gives up causes a second record, of a failure, which has no capture.
+        for call in &mut chosen {
+            call.request.timeout_ms = 60_000;
+        }
+        chosen.into_iter().cycle().take(25).collect()
     };
-    let run = MeshRun::with("basic", "trap-13", &MeshOptions::default(), Duration::from_millis(2), choose);
+    let run = MeshRun::in_rounds("basic", "trap-13", 80, choose);
     let leg =
         |record: &Record, kind: &str| record.legs.iter().find(|leg| leg.kind == kind).map(|leg| leg.client.clone());
     let mut moved = 0;

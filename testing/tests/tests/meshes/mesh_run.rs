@@ -5,28 +5,27 @@
 use crate::score::client_address;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::io::BufReader;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::mpsc::{self, TryRecvError};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tracer_api::{Line, Record};
 use tracer_cli::command::replay::replay;
 use tracer_engine::socket::KernelEvent;
+use tracer_harness::processes::{Daemon, DaemonBuilder, Deviation, FactsSource, poll};
 use tracer_istio::net::NetNs;
-use tracer_lab::refusal::{BpfCommand, BpfRefusal};
 use tracer_lab::{Call, CallOrigin, CallResult, Mesh, MeshOptions, Platform, PodName};
 use tracer_recording::replay::{JoinedReplay, Replay};
 use tracer_recording::tape::{TapeHeader, TapeInput, TapeReader};
 
-/// Only one mesh may run at a time. All meshes use the same addresses, and a daemon traces the connections of the whole
-/// machine.
-pub(crate) static ALONE: Mutex<()> = Mutex::new(());
-
 /// The time between the starts of two usual calls.
 pub(crate) const CALL_INTERVAL: Duration = Duration::from_millis(60);
+
+/// The most calls of a dense series that are open at once. Without a limit, the calls pile up in the proxies of a busy
+/// machine until their clients give up.
+const MAX_OVERLAP: usize = 40;
 
 /// The calls of one run, with the daemon's tape and journal.
 pub(crate) struct MeshRun {
@@ -34,7 +33,6 @@ pub(crate) struct MeshRun {
     pub(crate) pods: Vec<PodNetns>,
     pub(crate) tape: PathBuf,
     journal: Vec<Record>,
-    _alone: MutexGuard<'static, ()>,
 }
 
 /// A call, and its result as the client application saw it.
@@ -48,12 +46,6 @@ pub(crate) struct PodNetns {
     /// Whether the pod has `hostNetwork`, so that `netns` is the node's namespace.
     is_node: bool,
     pub(crate) netns: NetNs,
-}
-
-pub(crate) struct Daemon {
-    child: Child,
-    pub(crate) folder: PathBuf,
-    listen: SocketAddr,
 }
 
 impl MeshRun {
@@ -72,15 +64,19 @@ impl MeshRun {
 
     /// Makes every call of the mesh, while the daemon runs with `--first-bytes off`.
     pub(crate) fn without_first_bytes(name: &str) -> Self {
-        let flags = ["--first-bytes", "off"];
         let folder = format!("{name}-without-first-bytes");
-        Self::on(name, &folder, Platform::Plain, |folder, facts| Daemon::start(folder, facts, &flags))
+        Self::on(name, &folder, Platform::Plain, |builder| start_daemon(builder.args(&["--first-bytes", "off"])))
     }
 
-    /// Makes every usual call of the mesh on a platform. `start` gets `folder` and the facts, and starts the daemon.
-    pub(crate) fn on(name: &str, folder: &str, platform: Platform, start: impl FnOnce(&str, &Path) -> Daemon) -> Self {
+    /// Makes every usual call of the mesh on a platform. `start` starts the daemon.
+    pub(crate) fn on(
+        name: &str,
+        folder: &str,
+        platform: Platform,
+        start: impl FnOnce(DaemonBuilder<'_>) -> Daemon,
+    ) -> Self {
         let options = MeshOptions { platform, ..MeshOptions::default() };
-        Self::trace_calls(name, |facts| start(folder, facts), &options, CALL_INTERVAL, usual_calls)
+        Self::trace_calls(name, folder, start, &options, CALL_INTERVAL, usual_calls)
     }
 
     /// Starts the mesh `name`, and makes the calls that `choose` returns, one every `interval`. The tape and the
@@ -92,23 +88,42 @@ impl MeshRun {
         interval: Duration,
         choose: impl Fn(&Mesh) -> Vec<Call>,
     ) -> Self {
-        Self::trace_calls(name, |facts| Daemon::start(folder, facts, &[]), options, interval, choose)
+        Self::trace_calls(name, folder, start_daemon, options, interval, choose)
     }
 
-    /// Makes the calls while a daemon traces them. `start` gets the facts, and starts the daemon.
+    /// Makes the calls while a daemon traces them. `start` starts the daemon.
     fn trace_calls(
         name: &str,
-        start: impl FnOnce(&Path) -> Daemon,
+        folder: &str,
+        start: impl FnOnce(DaemonBuilder<'_>) -> Daemon,
         options: &MeshOptions,
         interval: Duration,
         choose: impl Fn(&Mesh) -> Vec<Call>,
     ) -> Self {
-        let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-        let mesh = Mesh::up(name, options).unwrap_or_else(|error| panic!("{error:#}"));
-        let daemon = start(&mesh.facts());
+        let mesh = start_mesh(name, options);
+        let daemon = start(build_unfolded(folder, &mesh, &mesh.facts()));
         let calls = choose(&mesh);
-        let results = mesh.call_all(&calls, interval).unwrap_or_else(|error| panic!("{error:#}"));
-        wait_until_closed(&mesh, &results);
+        let results = pace_calls(&mesh, &calls, interval);
+        Self::finish(&mesh, &daemon, calls, results)
+    }
+
+    /// Makes the calls that `choose` returns `rounds` times. A round begins when the daemon has judged all rounds but the
+    /// last, so neither the proxies nor the daemon fall behind on a busy machine.
+    pub(crate) fn in_rounds(name: &str, folder: &str, rounds: usize, choose: impl Fn(&Mesh) -> Vec<Call>) -> Self {
+        let mesh = start_mesh(name, &MeshOptions::default());
+        let daemon = start_daemon(build_unfolded(folder, &mesh, &mesh.facts()));
+        let (round, mut calls, mut results) = (choose(&mesh), Vec::new(), Vec::new());
+        for _ in 0..rounds {
+            results.extend(mesh.call_all(&round, Duration::ZERO).unwrap_or_else(|error| panic!("{error:#}")));
+            let has_caught_up = || daemon.journal().is_ok_and(|journal| journal.lines().count() >= calls.len());
+            assert!(poll(|| has_caught_up().then_some(())).is_some(), "fewer than {} records", calls.len());
+            calls.extend_from_slice(&round);
+        }
+        Self::finish(&mesh, &daemon, calls, results)
+    }
+
+    fn finish(mesh: &Mesh, daemon: &Daemon, calls: Vec<Call>, results: Vec<CallResult>) -> Self {
+        wait_until_closed(mesh, &results);
         let calls = calls.into_iter().zip(results).map(|(call, result)| TestedCall { call, result }).collect();
         let pods = mesh.pods().iter().map(|pod| PodNetns {
             name: pod.name().clone(),
@@ -116,50 +131,49 @@ impl MeshRun {
             netns: NetNs(u32::try_from(pod.netns_inode()).expect("inode numbers of namespaces are 32 bits wide")),
         });
         let pods = pods.collect();
-        let (tape, journal) = daemon.stop_and_read();
-        Self { calls, pods, tape, journal, _alone: alone }
+        let (tape, journal) = stop_and_read(daemon);
+        Self { calls, pods, tape, journal }
     }
 
     /// Starts and stops the daemon repeatedly. During each start, the lab makes a call every `INTERVAL`.
     pub(crate) fn with_restarts(name: &str, calls: &[&str], times: usize) -> Self {
         const INTERVAL: Duration = Duration::from_millis(4);
-        /// The duration of one round of calls. The lab repeats the round until the daemon has started.
-        const ROUND: Duration = Duration::from_millis(1600);
-        let alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-        let mesh = Mesh::up(name, &MeshOptions::default()).unwrap_or_else(|error| panic!("{error:#}"));
+        let mesh = start_mesh(name, &MeshOptions::default());
         let calls: Vec<Call> = calls.iter().map(|id| crate::find_call(mesh.calls(), id)).collect();
-        let round: Vec<Call> = calls.into_iter().cycle().take(ROUND.div_duration_f64(INTERVAL) as usize).collect();
+        let round: Vec<Call> = calls.into_iter().cycle().take(2 * MAX_OVERLAP).collect();
         let (mut calls, mut journal) = (Vec::new(), Vec::new());
         let mut tape = PathBuf::new();
         for time in 0..times {
-            // The calls go on until `keep_calling` is dropped. If `Daemon::start` panics, unwinding drops
+            // The calls go on until `keep_calling` is dropped. If `start_daemon` panics, unwinding drops
             // `keep_calling`, so the calls still stop.
             let (keep_calling, stop) = mpsc::sync_channel::<()>(0);
             let (mesh, round) = (&mesh, &round);
             let call_until_stopped = move || {
                 let mut called = Vec::new();
                 while stop.try_recv() == Err(TryRecvError::Empty) {
-                    let results = mesh.call_all(round, INTERVAL).unwrap_or_else(|error| panic!("{error:#}"));
+                    let results = pace_calls(mesh, round, INTERVAL);
                     called.extend(round.iter().cloned().zip(results).map(|(call, result)| TestedCall { call, result }));
                 }
                 called
             };
             let (called, written) = std::thread::scope(|threads| {
                 let calling = threads.spawn(call_until_stopped);
-                let start = || Daemon::start(&format!("start-{name}-{time}"), &mesh.facts(), &[]);
-                // In a pod without hostPID, the daemon cannot list the sockets that are open at its start. Half of the
-                // starts simulate such a pod: the kernel refuses to load the probe that lists these sockets.
-                let daemon = if time % 2 == 0 { start() } else { refuse_open_sockets().during(start) };
+                let facts = mesh.facts();
+                let mut builder = build_unfolded(&format!("start-{name}-{time}"), mesh, &facts);
+                if time % 2 == 0 {
+                    builder = builder.deviate(Deviation::HostPid, "there it lists the open sockets at its start");
+                }
+                let daemon = start_daemon(builder);
                 drop(keep_calling);
                 let called = calling.join().expect("every call was made");
-                let folder = daemon.stop();
-                tape = folder.join("tape");
-                (called, fs::read_to_string(folder.join("flows.jsonl")).expect("a journal is text"))
+                daemon.stop().expect("a clean stop");
+                tape = daemon.path("tape");
+                (called, daemon.journal().expect("a journal is text"))
             });
             calls.extend(called);
             journal.extend(parse_journal(&written));
         }
-        Self { calls, pods: Vec::new(), tape, journal, _alone: alone }
+        Self { calls, pods: Vec::new(), tape, journal }
     }
 
     /// Returns the records of a run from `with_restarts`, the oldest first.
@@ -175,35 +189,32 @@ impl MeshRun {
         edit: impl Fn(&str) -> String,
         metric: &str,
     ) -> (Record, String) {
-        let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-        let mesh = Mesh::up(name, &MeshOptions::default()).unwrap_or_else(|error| panic!("{error:#}"));
+        let mesh = start_mesh(name, &MeshOptions::default());
         let facts = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("stale-{name}.yaml"));
         let current = fs::read_to_string(mesh.facts()).expect("facts are text");
         let stale = edit(&current);
         assert_ne!(stale, current, "`edit` changed nothing");
         fs::write(&facts, stale).expect("facts can be written");
-        let daemon = Daemon::start(&format!("stale-{name}"), &facts, &[]);
+        let daemon = start_daemon(build_daemon(&format!("stale-{name}"), &mesh, &facts));
         let call = crate::find_call(mesh.calls(), call);
         let result = mesh.call(&call).unwrap_or_else(|error| panic!("{error:#}"));
-        let counted = daemon.metric(metric);
-        let folder = daemon.stop();
-        let written = fs::read_to_string(folder.join("flows.jsonl")).expect("a journal is text");
+        let counted = wait_for_metric(&daemon, metric);
+        daemon.stop().expect("a clean stop");
+        let written = daemon.journal().expect("a journal is text");
         let tested = TestedCall { call, result };
         let record = parse_journal(&written).into_iter().rev().find(|record| tested.has_record(record));
         (record.unwrap_or_else(|| panic!("no record of {:?}", tested.result)), counted)
     }
 
-    /// Makes the calls, and then runs the closure `inspect` while the daemon is still running. The closure gets the
-    /// address that serves /metrics, and the folder that contains the daemon's socket.
-    pub(crate) fn inspect<T>(name: &str, calls: &[&str], inspect: impl FnOnce(SocketAddr, &Path) -> T) -> T {
-        let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
-        let mesh = Mesh::up(name, &MeshOptions::default()).unwrap_or_else(|error| panic!("{error:#}"));
-        let daemon = Daemon::start(&format!("asked-{name}"), &mesh.facts(), &[]);
+    /// Makes the calls, and then runs the closure `inspect` while the daemon is still running.
+    pub(crate) fn inspect<T>(name: &str, title: &str, calls: &[&str], inspect: impl FnOnce(&Daemon) -> T) -> T {
+        let mesh = start_mesh(name, &MeshOptions::default());
+        let daemon = start_daemon(build_daemon(title, &mesh, &mesh.facts()));
         for call in calls {
             mesh.call(&crate::find_call(mesh.calls(), call)).unwrap_or_else(|error| panic!("{error:#}"));
         }
-        let result = inspect(daemon.listen, &daemon.folder);
-        daemon.stop();
+        let result = inspect(&daemon);
+        daemon.stop().expect("a clean stop");
         result
     }
 
@@ -224,9 +235,8 @@ impl MeshRun {
     }
 
     /// Replaces the mesh's tape in `testing/data/tapes` with the tape of this run, if `MESH_TRACER_KEEP_TAPES` is set.
-    #[expect(clippy::disallowed_methods, reason = "a switch of this test, not of the product")]
     pub(crate) fn keep_tape(&self, mesh: &str) {
-        if std::env::var_os("MESH_TRACER_KEEP_TAPES").is_none() {
+        if !is_keeping_tapes() {
             return;
         }
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../data/tapes").join(mesh);
@@ -236,6 +246,19 @@ impl MeshRun {
         fs::write(folder.join("input.jsonl"), lines).expect("../data/tapes can be written");
         fs::write(folder.join("expected.jsonl"), replay_tape(&self.tape)).expect("../data/tapes can be written");
     }
+}
+
+/// Makes the calls at once, as a dense series, or in turn, depending on the interval.
+fn pace_calls(mesh: &Mesh, calls: &[Call], interval: Duration) -> Vec<CallResult> {
+    let results = if interval.is_zero() {
+        mesh.prioritize(calls).and_then(|()| mesh.call_all(calls, interval))
+    } else if interval < CALL_INTERVAL {
+        let batches = calls.chunks(MAX_OVERLAP).map(|batch| mesh.call_all(batch, interval));
+        batches.collect::<Result<Vec<_>, _>>().map(|results| results.concat())
+    } else {
+        mesh.call_in_turn(calls, interval)
+    };
+    results.unwrap_or_else(|error| panic!("{error:#}"))
 }
 
 /// Waits until no client socket in a pod is in the state LAST_ACK, so that the tape gets the close of such a socket.
@@ -253,7 +276,7 @@ pub(crate) fn wait_until_closed(mesh: &Mesh, results: &[CallResult]) {
             let listed = String::from_utf8_lossy(&listed.stdout);
             !listed.lines().filter_map(|line| line.split_whitespace().nth(2)).any(|local| clients.contains(local))
         };
-        assert!((0..10_000).any(|_| is_closed()), "a client in {} stays in LAST_ACK", pod.name());
+        assert!(poll(|| is_closed().then_some(())).is_some(), "a client in {} stays in LAST_ACK", pod.name());
     }
 }
 
@@ -278,10 +301,6 @@ pub(crate) fn is_cut_request(record: &Record) -> bool {
     record.scope == "failure" && record.reason.is_none() && !has_status
 }
 
-fn refuse_open_sockets() -> BpfRefusal {
-    BpfRefusal { command: BpfCommand::LoadProgram("open_sockets"), errno: libc::EPERM }
-}
-
 impl TestedCall {
     /// Returns whether the client runs in the network namespace of this pod. A client on the node, such as the kubelet,
     /// shares the node's network namespace with every pod that has `hostNetwork`.
@@ -299,94 +318,52 @@ impl TestedCall {
     }
 }
 
-impl Daemon {
-    pub(crate) fn start(mesh: &str, facts: &Path, flags: &[&str]) -> Self {
-        Self::start_on("node-1", mesh, facts, flags)
-    }
-
-    pub(crate) fn start_on(node: &str, mesh: &str, facts: &Path, flags: &[&str]) -> Self {
-        let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("mesh-{mesh}"));
-        if folder.exists() {
-            fs::remove_dir_all(&folder).expect("the folder of the last run can be removed");
-        }
-        fs::create_dir_all(&folder).expect("a folder for this run");
-        let listen = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a free port");
-        let mut command = Command::new(tracer_tests::mesh_tracer());
-        command.args(["run", "--node-name", node, "--journal", "flows.jsonl", "--tape", "tape"]);
-        // The path of a Unix socket must be shorter than 108 bytes, so use a relative path.
-        command.args(["--socket", "flows.sock", "--listen", &listen.to_string(), "--facts"]).arg(facts).args(flags);
-        let child = command.current_dir(&folder).stderr(Stdio::piped()).spawn().expect("mesh-tracer starts");
-        let mut daemon = Self { child, folder, listen };
-        daemon.wait_until_ready();
-        daemon
-    }
-
-    /// Reads the log until the daemon is ready.
-    fn wait_until_ready(&mut self) {
-        let mut log = BufReader::new(self.child.stderr.take().expect("a piped stderr"));
-        let mut seen = String::new();
-        while log.read_line(&mut seen).expect("a readable log") > 0 {
-            if seen.lines().last().is_some_and(|line| line.contains("tracing node")) {
-                // Continue to read, because the daemon would block on a full pipe.
-                let mut rest = File::create(self.folder.join("log")).expect("a log file");
-                rest.write_all(seen.as_bytes()).expect("the log can be written");
-                std::thread::spawn(move || std::io::copy(&mut log, &mut rest));
-                return;
-            }
-        }
-        panic!("mesh-tracer did not become ready:\n{seen}");
-    }
-
-    /// Returns the daemon's whole HTTP response for this path.
-    pub(crate) fn get(&self, path: &str) -> String {
-        let mut stream = TcpStream::connect(self.listen).expect("HTTP is served");
-        write!(stream, "GET {path} HTTP/1.1\r\nhost: n\r\nconnection: close\r\n\r\n").expect("it listens");
-        let mut page = String::new();
-        stream.read_to_string(&mut page).expect("a page");
-        page
-    }
-
-    /// Waits until /metrics has a line that starts with `name`, and returns it.
-    pub(crate) fn metric(&self, name: &str) -> String {
-        let scrape = || self.get("/metrics").lines().find(|line| line.starts_with(name)).map(str::to_owned);
-        (0..20_000).find_map(|_| scrape()).unwrap_or_else(|| panic!("no {name} on /metrics"))
-    }
-
-    /// Waits until the log has this text.
-    pub(crate) fn wait_for_log(&self, text: &str) {
-        #[expect(clippy::disallowed_methods, reason = "the log is a file, so there is nothing to wait on")]
-        let pause = || std::thread::sleep(Duration::from_millis(10));
-        assert!((0..3000).inspect(|_| pause()).any(|_| self.log().contains(text)), "no {text:?} in {}", self.log());
-    }
-
-    pub(crate) fn log(&self) -> String {
-        fs::read_to_string(self.folder.join("log")).expect("a log is text")
-    }
-
-    /// Stops the daemon, and returns its tape and its records. The last record of a flow has the final verdict, so the
-    /// newest record is first.
-    pub(crate) fn stop_and_read(self) -> (PathBuf, Vec<Record>) {
-        let folder = self.stop();
-        let tape = folder.join("tape");
-        let written = fs::read_to_string(folder.join("flows.jsonl")).expect("a journal is text");
-        assert!(replay_tape(&tape) == written, "{} does not replay to its journal", tape.display());
-        (tape, parse_journal(&written).into_iter().rev().collect())
-    }
-
-    fn stop(mut self) -> PathBuf {
-        let asked = Command::new("kill").arg(self.child.id().to_string()).status().expect("kill runs");
-        assert!(asked.success(), "the daemon ended before the test stopped it");
-        let ended = self.child.wait().expect("the daemon ends");
-        assert!(ended.success(), "the daemon ended with {ended}: see {}", self.folder.join("log").display());
-        std::mem::take(&mut self.folder)
-    }
+/// Returns whether the tapes of this run replace those in `testing/data/tapes`.
+#[expect(clippy::disallowed_methods, reason = "a switch of this test, not of the product")]
+fn is_keeping_tapes() -> bool {
+    std::env::var_os("MESH_TRACER_KEEP_TAPES").is_some()
 }
 
-impl Drop for Daemon {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+/// Starts a mesh that can run beside others. Only a tape that is kept needs the addresses in the mesh's files.
+pub(crate) fn start_mesh(name: &str, options: &MeshOptions) -> Mesh {
+    let up = if is_keeping_tapes() { Mesh::up } else { Mesh::up_in_own_range };
+    up(name, options).unwrap_or_else(|error| panic!("{error:#}"))
+}
+
+/// Prepares a daemon that records a tape. Its files stay in a folder with this title until the next run.
+pub(crate) fn build_daemon<'a>(title: &str, mesh: &'a Mesh, facts: &'a Path) -> DaemonBuilder<'a> {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("mesh-{title}"));
+    if folder.exists() {
+        fs::remove_dir_all(&folder).expect("the folder of the last run can be removed");
     }
+    let builder = DaemonBuilder::new(tracer_tests::mesh_tracer(), FactsSource::File(facts));
+    builder.folder(&folder).node_cgroup(mesh.cgroup()).args(&["--tape", "tape"])
+}
+
+/// Prepares a daemon like `build_daemon`, whose journal has a record of each call.
+pub(crate) fn build_unfolded<'a>(title: &str, mesh: &'a Mesh, facts: &'a Path) -> DaemonBuilder<'a> {
+    build_daemon(title, mesh, facts).deviate(Deviation::Flag("--journal-fold=off"), "the test grades each call")
+}
+
+pub(crate) fn start_daemon(builder: DaemonBuilder<'_>) -> Daemon {
+    builder.start().unwrap_or_else(|error| panic!("{error:#}"))
+}
+
+/// Waits until /metrics has a line that starts with `name`, and returns it.
+pub(crate) fn wait_for_metric(daemon: &Daemon, name: &str) -> String {
+    let scrape = || daemon.metrics().expect("metrics").lines().find(|line| line.starts_with(name)).map(str::to_owned);
+    poll(scrape).unwrap_or_else(|| panic!("no {name} on /metrics"))
+}
+
+/// Stops the daemon, and returns its tape and its records. The last record of a flow has the final verdict, so the
+/// newest record is first.
+pub(crate) fn stop_and_read(daemon: &Daemon) -> (PathBuf, Vec<Record>) {
+    daemon.stop().expect("a clean stop");
+    let (tape, written) = (daemon.path("tape"), daemon.journal().expect("a journal is text"));
+    let replayed = replay_tape(&tape);
+    let difference = replayed.split('\n').zip(written.split('\n')).find(|(replayed, written)| replayed != written);
+    assert!(replayed == written, "{} does not replay to its journal: {difference:#?}", tape.display());
+    (tape, parse_journal(&written).into_iter().rev().collect())
 }
 
 fn parse_journal(text: &str) -> Vec<Record> {

@@ -1,15 +1,18 @@
 //! The same meshes on other platforms (`tracer_lab::Platform`), and on nodes that lack something. A platform must give
 //! the verdicts of the plain lab, and no further record. A node that lacks something must give no wrong verdict.
 
-use crate::mesh_run::{ALONE, CALL_INTERVAL, Daemon, MeshRun, TestedCall, replay_pod, wait_until_closed};
+use crate::mesh_run::{
+    CALL_INTERVAL, MeshRun, TestedCall, build_unfolded, replay_pod, start_daemon, start_mesh, stop_and_read,
+    wait_until_closed,
+};
 use crate::score::Score;
 use crate::{assert_none_wrong, check_calls};
 use serde_json::Value;
 use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::PoisonError;
 use tracer_api::Record;
+use tracer_harness::processes::{Daemon, Deviation};
 use tracer_lab::refusal::{BpfCommand, BpfRefusal};
 use tracer_lab::{Call, CallOrigin, Mesh, MeshNode, MeshOptions, Platform, Pod};
 
@@ -87,16 +90,14 @@ fn two_nodes_that_trace_by_address_in_other_meshes() {
 /// A node without pods has no address and no cgroup to trace by, so its probes report every connection of the kernel.
 #[test]
 fn a_node_without_pods_is_ready_and_reports_no_pod_of_another_node() {
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let mesh = start_two_nodes("demo");
     let node = serde_json::json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "node-3"}});
     let facts = Path::new(env!("CARGO_TARGET_TMPDIR")).join("node-without-pods.yaml");
     let others = fs::read_to_string(mesh.facts()).expect("facts are text");
     fs::write(&facts, format!("{others}\n---\n{node}\n")).expect("facts can be written");
-    let daemon = Daemon::start_on("node-3", "node-without-pods", &facts, &[]);
-    daemon.wait_for_log("INFO ready");
+    let daemon = start_daemon(build_unfolded("node-without-pods", &mesh, &facts).env("NODE_NAME", "node-3"));
     let calls = make_calls(&mesh, mesh.calls());
-    let (_, journal) = daemon.stop_and_read();
+    let (_, journal) = stop_and_read(&daemon);
     let strays: Vec<_> = journal.iter().filter(|record| calls.iter().any(|tested| tested.has_record(record))).collect();
     assert!(strays.is_empty(), "{strays:#?}");
 }
@@ -150,9 +151,9 @@ fn no_cgroup2_in_other_meshes() {
 #[test]
 fn hooks_of_linux_5_15() {
     let mut log = String::new();
-    let run = MeshRun::on("unanswered", "unanswered-5.15", Platform::Plain, |folder, facts| {
+    let run = MeshRun::on("unanswered", "unanswered-5.15", Platform::Plain, |builder| {
         let command = BpfCommand::LoadPrograms(&["kfree_skb"]);
-        let daemon = BpfRefusal { command, errno: libc::EINVAL }.during(|| Daemon::start(folder, facts, &[]));
+        let daemon = BpfRefusal { command, errno: libc::EINVAL }.during(|| start_daemon(builder));
         log = daemon.log();
         daemon
     });
@@ -175,15 +176,15 @@ fn hooks_of_linux_5_15() {
 
 fn check_platform(mesh: &str, platform: Platform) -> MeshRun {
     let title = format!("{mesh}-{platform:?}");
-    let run = MeshRun::on(mesh, &title, platform, |folder, facts| Daemon::start(folder, facts, &[]));
+    let run = MeshRun::on(mesh, &title, platform, start_daemon);
     check_calls(&title, &run);
     run
 }
 
 /// Without cgroup2, the probes see no payload. A verdict that needs the payload must be undetermined.
 fn check_without_cgroup2(mesh: &str) {
-    let run = MeshRun::on(mesh, &format!("{mesh}-no-cgroup2"), Platform::Plain, |folder, facts| {
-        let daemon = Daemon::start(folder, facts, &["--cgroup", "/proc"]);
+    let run = MeshRun::on(mesh, &format!("{mesh}-no-cgroup2"), Platform::Plain, |builder| {
+        let daemon = start_daemon(builder.deviate(Deviation::Flag("--cgroup=/proc"), "the node has no cgroup2"));
         assert!(daemon.log().contains("/proc is not a cgroup2 file system"), "{}", daemon.log());
         daemon
     });
@@ -207,12 +208,11 @@ fn check_without_cgroup2(mesh: &str) {
 
 /// Runs a daemon for each node.
 fn check_two_nodes(name: &str, scope: NodeScope) {
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let mesh = start_two_nodes(name);
-    let start = |node| start_daemon(&format!("{name}-{scope:?}"), &mesh, node, &mesh.facts(), scope);
+    let start = |node| start_on_node(&format!("{name}-{scope:?}"), &mesh, node, &mesh.facts(), scope);
     let daemons: Vec<Daemon> = mesh.nodes().iter().map(start).collect();
     let calls = make_calls(&mesh, mesh.calls());
-    let journals: Vec<Vec<Record>> = daemons.into_iter().map(|daemon| daemon.stop_and_read().1).collect();
+    let journals: Vec<Vec<Record>> = daemons.into_iter().map(|daemon| stop_and_read(&daemon).1).collect();
     let all: Vec<&Record> = journals.iter().flatten().collect();
     let mut wrong = Vec::new();
     for (node, journal) in mesh.nodes().iter().zip(&journals) {
@@ -225,21 +225,20 @@ fn check_two_nodes(name: &str, scope: NodeScope) {
 
 /// The pod `late` makes all its calls before the facts have its address. Only its own node has a daemon.
 fn check_late_address(name: &str, late: &str) {
-    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let mesh = start_two_nodes(name);
     let pod = mesh.pod(&late.parse().expect("a pod's name")).expect("a pod of the mesh");
     let node = mesh.nodes().iter().find(|node| node.name == pod.node()).expect("the pod's node");
     let reported = fs::read_to_string(mesh.facts()).expect("facts are text");
     let facts = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("late-{name}.yaml"));
     fs::write(&facts, without_address(&reported, pod)).expect("facts can be written");
-    let daemon = start_daemon(&format!("{name}-late"), &mesh, node, &facts, NodeScope::OwnCgroups);
+    let daemon = start_on_node(&format!("{name}-late"), &mesh, node, &facts, NodeScope::OwnCgroups);
     let own = mesh.calls().iter().filter(|call| call.from == CallOrigin::Pod(pod.name().clone()));
     // The daemon waits ten seconds for an address, and a stall would take most of this time.
     let own = own.filter(|call| call.truth.reason != "server-first-stall");
     let calls = make_calls(&mesh, &own.cloned().collect::<Vec<_>>());
-    fs::write(&facts, reported).expect("facts can be written");
-    daemon.wait_for_log("facts changed");
-    let (_, journal) = daemon.stop_and_read();
+    fs::write(&facts, reported).and_then(|()| fs::rename(&facts, daemon.path(Daemon::FACTS))).expect("new facts");
+    daemon.wait_for_log("facts changed").expect("a line");
+    let (_, journal) = stop_and_read(&daemon);
     let wrong = check_sources(&mesh, node, &calls, &journal);
     assert!(!calls.is_empty() && wrong.is_empty(), "{name}: {} wrong:\n{}", wrong.len(), wrong.join("\n"));
     let strays: Vec<_> = journal.iter().filter(|record| record.reporter != "source").collect();
@@ -263,22 +262,22 @@ fn without_address(facts: &str, pod: &Pod) -> String {
 
 fn start_two_nodes(name: &str) -> Mesh {
     let options = MeshOptions { platform: Platform::TwoNodes, ..MeshOptions::default() };
-    Mesh::up(name, &options).unwrap_or_else(|error| panic!("{error:#}"))
+    start_mesh(name, &options)
 }
 
-fn start_daemon(title: &str, mesh: &Mesh, node: &MeshNode, facts: &Path, scope: NodeScope) -> Daemon {
+fn start_on_node(title: &str, mesh: &Mesh, node: &MeshNode, facts: &Path, scope: NodeScope) -> Daemon {
     let own_pods = mesh.pods().iter().filter(|pod| pod.node() == node.name);
-    let flags: Vec<String> = match scope {
-        NodeScope::OwnCgroups => vec![format!("--cgroup={}", node.cgroup.display())],
-        NodeScope::AllCgroups => Vec::new(),
-        NodeScope::Addresses => own_pods.map(|pod| format!("--pod-cidr={}/32", pod.ip())).collect(),
-    };
-    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    Daemon::start_on(&node.name, &format!("{title}-{}", node.name), facts, &flags)
+    let ranges: Vec<String> = own_pods.map(|pod| format!("--pod-cidr={}/32", pod.ip())).collect();
+    let builder = build_unfolded(&format!("{title}-{}", node.name), mesh, facts).env("NODE_NAME", &node.name);
+    start_daemon(match scope {
+        NodeScope::OwnCgroups => builder.node_cgroup(&node.cgroup),
+        NodeScope::AllCgroups => builder,
+        NodeScope::Addresses => builder.args(&ranges.iter().map(String::as_str).collect::<Vec<_>>()),
+    })
 }
 
 pub(crate) fn make_calls(mesh: &Mesh, calls: &[Call]) -> Vec<TestedCall> {
-    let results = mesh.call_all(calls, CALL_INTERVAL).unwrap_or_else(|error| panic!("{error:#}"));
+    let results = mesh.call_in_turn(calls, CALL_INTERVAL).unwrap_or_else(|error| panic!("{error:#}"));
     wait_until_closed(mesh, &results);
     calls.iter().cloned().zip(results).map(|(call, result)| TestedCall { call, result }).collect()
 }

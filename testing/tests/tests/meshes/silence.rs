@@ -20,7 +20,7 @@ fn check_stalls(name: &str) {
     let choose = |mesh: &Mesh| {
         let call = |id, to: &str| {
             let mut call: Call = find_call(mesh.calls(), id);
-            (call.id, call.request.to) = (format!("{id} to {to}"), to.parse().expect("an address"));
+            (call.id, call.request.to) = (format!("{id} to {to}"), mesh.translate(to).parse().expect("an address"));
             call
         };
         let undeclared = ["10.244.1.50:6379", "10.244.1.20:6379", "10.244.1.20:3306"].into_iter();

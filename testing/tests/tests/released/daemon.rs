@@ -6,87 +6,58 @@ use crate::releases::release_folders;
 use crate::transcript::{Statements, assert_unbroken, describe_lines, describe_output, find_broken};
 use serde_json::Value;
 use std::fs;
-use std::io::{BufRead, BufReader, Lines, Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStderr, Command, Stdio};
+use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 use tempfile::TempDir;
+use tracer_harness::processes::{Daemon, DaemonBuilder, FactsSource, poll};
 use tracer_lab::{Mesh, MeshOptions};
 
-const MAX_POLLS: u32 = 30;
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The files that a daemon appends to. The first release has no failure journal.
-const JOURNALS: [&str; 2] = ["journal.jsonl", "journal.jsonl.failures"];
+/// The files that a daemon appends to, by their names in a release's folder and in the DaemonSet. The first release has
+/// no failure journal.
+const JOURNALS: [(&str, &str); 2] =
+    [("journal.jsonl", Daemon::JOURNAL), ("journal.jsonl.failures", "flows.jsonl.failures")];
 
-struct Daemon {
+/// A node whose daemon has replaced that of a release.
+struct UpgradedNode {
     /// The folder of the release whose files the daemon started on.
     release: PathBuf,
-    process: Child,
-    log: Lines<BufReader<ChildStderr>>,
-    folder: TempDir,
-    listen: SocketAddr,
+    daemon: Daemon,
+    _folder: TempDir,
     /// The bodies of all requests to the collector.
     exported: Arc<Mutex<Vec<u8>>>,
 }
 
-impl Drop for Daemon {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-impl Daemon {
+impl UpgradedNode {
     /// Starts a daemon on copies of a release's journals and inventory.
     fn start(mesh: &Mesh, release: PathBuf) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        for name in find_journals(&release).chain(["inventory"]) {
-            fs::copy(release.join(name), folder.path().join(name)).unwrap();
+        for (released, shipped) in find_journals(&release).chain([("inventory", Daemon::INVENTORY)]) {
+            fs::copy(release.join(released), folder.path().join(shipped)).unwrap();
         }
-        let listen = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let exported = Arc::default();
         let collector = start_collector(Arc::clone(&exported));
-        let mut process = Command::new(tracer_tests::mesh_tracer())
-            .args(["run", "--node-name", "node-1", "--journal", "journal.jsonl", "--inventory", "inventory"])
-            .args(["--socket", "flows.sock", "--listen", &listen.to_string(), "--otlp-summary", "1s"])
-            .args(["--otlp-endpoint", &format!("http://{collector}"), "--facts"])
-            .arg(mesh.facts())
-            .env_clear()
+        let daemon = DaemonBuilder::new(tracer_tests::mesh_tracer(), FactsSource::File(&mesh.facts()))
+            .folder(folder.path())
+            .node_cgroup(mesh.cgroup())
+            .args(&["--otlp-summary", "1s", "--otlp-endpoint", &format!("http://{collector}")])
             .env("OTEL_EXPORTER_OTLP_COMPRESSION", "none")
-            .current_dir(folder.path())
-            .stderr(Stdio::piped())
-            .spawn()
+            .start()
             .unwrap();
-        let log = BufReader::new(process.stderr.take().unwrap()).lines();
-        Self { release, process, log, folder, listen, exported }
-    }
-
-    fn wait_until_ready(&mut self) {
-        for line in self.log.by_ref().map(Result::unwrap) {
-            eprintln!("{line}");
-            assert!(!(line.contains("WARN") && line.contains("inventory")), "the released inventory does not open");
-            if line.contains("INFO ready") {
-                return;
-            }
-        }
-        panic!("the daemon ended before it was ready");
-    }
-
-    fn ask_socket(&self, request: &str) -> String {
-        let mut socket = UnixStream::connect(self.folder.path().join("flows.sock")).unwrap();
-        writeln!(socket, "{request}").unwrap();
-        std::io::read_to_string(socket).unwrap()
+        let has_warning = daemon.log().lines().any(|line| line.contains("WARN") && line.contains("inventory"));
+        assert!(!has_warning, "the released inventory does not open");
+        Self { release, daemon, _folder: folder, exported }
     }
 
     /// Returns the id of the flow from `search/es-0`, or `None` if the daemon has not reported it yet. The
     /// backlog also has such a flow from the released journal, but a daemon explains only its own flows.
     fn find_flow(&self) -> Option<String> {
         let released = fs::read_to_string(self.release.join("journal.jsonl")).unwrap();
-        let records = self.ask_socket(r#"{"observe":{"backlog":"all","follow":false}}"#);
+        let records = self.daemon.ask(r#"{"observe":{"backlog":"all","follow":false}}"#).unwrap();
         let records = records.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         let flows = records.filter(|record| record["client"]["pod"] == "es-0");
         flows.filter_map(|flow| flow["id"].as_str().map(str::to_owned)).find(|id| !released.contains(id))
@@ -100,26 +71,22 @@ impl Daemon {
 
     fn answer(&self, question: &str) -> Statements {
         match question.split_once(' ').unwrap() {
-            ("socket", request) => describe_lines(&self.ask_socket(request)),
+            ("socket", request) => describe_lines(&self.daemon.ask(request).unwrap()),
             ("mesh-tracer", args) => {
                 let mut program = Command::new(tracer_tests::mesh_tracer());
-                program.args(args.split(' ')).env_clear().current_dir(self.folder.path());
+                program.args(args.split(' ')).env_clear().current_dir(&self.daemon.folder);
                 describe_output(&program.output().unwrap())
             }
-            ("GET", path) => {
-                let mut stream = TcpStream::connect(self.listen).unwrap();
-                write!(stream, "GET {path} HTTP/1.1\r\nhost: node-1\r\nconnection: close\r\n\r\n").unwrap();
-                describe_response(&std::io::read_to_string(stream).unwrap())
-            }
-            ("page", request) => ask_page(&self.folder.path().join("flows.sock"), &self.release, request),
+            ("GET", path) => describe_response(&self.daemon.get(path).unwrap()),
+            ("page", request) => ask_page(&self.daemon.path(Daemon::SOCKET), &self.release, request),
             ("export", _) => find_protobuf_names(&self.exported.lock().unwrap()),
             _ => panic!("unknown question: {question}"),
         }
     }
 }
 
-fn find_journals(release: &Path) -> impl Iterator<Item = &'static str> {
-    JOURNALS.into_iter().filter(|name| release.join(name).exists())
+fn find_journals(release: &Path) -> impl Iterator<Item = (&'static str, &'static str)> {
+    JOURNALS.into_iter().filter(|(name, _)| release.join(name).exists())
 }
 
 /// Sends two requests on one connection. The application answers the second with an error.
@@ -170,26 +137,18 @@ fn start_collector(bodies: Arc<Mutex<Vec<u8>>>) -> SocketAddr {
 
 #[test]
 fn keeps_its_files_its_socket_its_routes_its_metrics_and_its_export() {
+    // The transcripts name the addresses in the files of the mesh.
     let mesh = Mesh::up("demo", &MeshOptions::default()).unwrap_or_else(|error| panic!("{error:#}"));
-    let mut daemons = release_folders().map(|release| Daemon::start(&mesh, release));
-    daemons.iter_mut().for_each(Daemon::wait_until_ready);
+    let nodes = release_folders().map(|release| UpgradedNode::start(&mesh, release));
     fail_a_later_request(&mesh);
-    mesh.call_all(mesh.calls(), Duration::from_millis(60)).unwrap_or_else(|error| panic!("{error:#}"));
-    for daemon in &daemons {
-        let mut broken = daemon.find_broken();
-        for _ in 0..MAX_POLLS {
-            if broken.is_empty() {
-                break;
-            }
-            #[expect(clippy::disallowed_methods, reason = "polls, because nothing announces new metrics")]
-            thread::sleep(POLL_INTERVAL);
-            broken = daemon.find_broken();
-        }
-        assert_unbroken(&broken);
-        for name in find_journals(&daemon.release) {
+    mesh.call_in_turn(mesh.calls(), Duration::from_millis(60)).unwrap_or_else(|error| panic!("{error:#}"));
+    for node in &nodes {
+        let broken = poll(|| Some(node.find_broken()).filter(Vec::is_empty));
+        assert_unbroken(&broken.unwrap_or_else(|| node.find_broken()));
+        for (name, shipped) in find_journals(&node.release) {
             let [released, current] =
-                [&daemon.release, daemon.folder.path()].map(|folder| fs::read(folder.join(name)).unwrap());
-            assert!(current.starts_with(&released), "{name} of {} lost its records", daemon.release.display());
+                [node.release.join(name), node.daemon.path(shipped)].map(|file| fs::read(file).unwrap());
+            assert!(current.starts_with(&released), "{name} of {} lost its records", node.release.display());
         }
     }
 }

@@ -1,34 +1,30 @@
 //! Nodes on which the journal cannot be written, or whose kernel calls itself old.
 
-use std::io::{BufRead, BufReader};
 use std::process::Command;
 
-use crate::daemon::Daemon;
+use tracer_harness::processes::{Deviation, poll};
 
-/// Checks that the daemon traces a call. Returns the text of `status`, which must fail.
-fn trace_and_read_status(daemon: &Daemon) -> String {
-    let port = daemon.pods.call().to_string();
-    let mut follower = daemon.observe(&["-f", "--last", "1", "--port", &port]);
-    let record =
-        BufReader::new(follower.stdout.take().unwrap()).lines().map(Result::unwrap).find(|line| line.contains(&port));
-    follower.kill().unwrap();
-    follower.wait().unwrap();
-    assert!(record.is_some());
-    assert!(daemon.get("/readyz").starts_with("HTTP/1.1 200"));
-    let mut status = Command::new(tracer_tests::mesh_tracer());
-    let status = status.args(["status", "--socket"]).arg(daemon.path("flows.sock")).output().unwrap();
-    assert_eq!(status.status.code(), Some(1), "{status:?}");
-    String::from_utf8(status.stdout).unwrap()
-}
+use crate::pods::TestPods;
+use crate::{lines_with_port, observe_all};
 
 #[test]
 fn traces_without_a_writable_journal_and_inventory() {
-    let daemon =
-        Daemon::start_with_mesh_config(&["--journal", "/proc/flows.jsonl", "--inventory", "/proc/connections.zst"]);
-    let status = trace_and_read_status(&daemon);
+    let pods = TestPods::new();
+    let daemon = pods
+        .daemon()
+        .deviate(Deviation::Flag("--journal=/proc/flows.jsonl"), "the journal must be unwritable")
+        .deviate(Deviation::Flag("--inventory=/proc/connections.zst"), "the inventory must be unwritable")
+        .start()
+        .unwrap();
+    let port = pods.call();
+    poll(|| lines_with_port(&observe_all(&daemon), port).pop().map(drop)).expect("a record");
+    assert!(daemon.get("/readyz").unwrap().starts_with("HTTP/1.1 200"));
+    let status = daemon.client(&["status"]).output().unwrap();
+    assert_eq!(status.status.code(), Some(1), "{status:?}");
+    let status = String::from_utf8(status.stdout).unwrap();
     assert!(status.contains("journal  cannot write the journal /proc/flows.jsonl"), "{status}");
-    let (status, _, log, _) = daemon.stop();
-    assert_eq!(status.code(), Some(0), "{log}");
+    daemon.stop().unwrap();
+    let log = daemon.log();
     assert!(log.contains("1 not written"), "{log}");
 }
 

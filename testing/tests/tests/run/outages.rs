@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use rustix::process::Signal;
 use serde_json::Value;
+use tracer_harness::processes::{Daemon, Deviation, poll};
 
-use crate::daemon::{Daemon, TestPods};
+use crate::pods::TestPods;
 
 /// A file system of 1 MiB.
 struct SmallDisk(tempfile::TempDir);
@@ -35,7 +35,7 @@ fn why(source: &str, path: &Path) -> Value {
 
 /// Asks until the answer `is_ready`.
 fn wait_for_answer(source: &str, path: &Path, is_ready: impl Fn(&Value) -> bool) -> Value {
-    let answer = (0..300).map(|_| why(source, path)).find(is_ready);
+    let answer = poll(|| Some(why(source, path)).filter(&is_ready));
     answer.unwrap_or_else(|| panic!("{}", why(source, path)))
 }
 
@@ -57,31 +57,29 @@ fn find_notices(journal: &Path, cause: &str) -> Vec<Value> {
 
 #[test]
 fn why_counts_open_folds_and_the_tape_replays_to_the_folded_journal() {
-    let daemon = Daemon::start(&["--journal-fold", "5m", "--tape", "tape"]);
-    daemon.pods.repeat_call(300);
+    let (pods, daemon) = TestPods::with_daemon(&["--tape", "tape"]);
+    pods.repeat_call(300);
     wait_for_flows(&daemon, 300);
-    let (status, _, log, dir) = daemon.stop();
-    assert_eq!(status.code(), Some(0), "{log}");
-    let journal = fs::read_to_string(dir.path().join("flows.jsonl")).unwrap();
+    daemon.stop().unwrap();
+    let journal = daemon.journal().unwrap();
     assert!(journal.len() <= 300 * 120, "{journal}");
-    assert_eq!(why("--journal", &dir.path().join("flows.jsonl"))["flows"], 300);
-    let replayed = Command::new(tracer_tests::mesh_tracer()).arg("replay").arg(dir.path().join("tape")).output();
+    assert_eq!(why("--journal", &daemon.path("flows.jsonl"))["flows"], 300);
+    let replayed = Command::new(tracer_tests::mesh_tracer()).arg("replay").arg(daemon.path("tape")).output();
     assert_eq!(String::from_utf8(replayed.unwrap().stdout).unwrap(), journal);
 }
 
 #[test]
 fn admits_the_time_of_the_records_that_a_killed_daemon_held() {
-    let mut daemon = Daemon::start(&["--journal-fold", "5m"]);
+    let (pods, daemon) = TestPods::with_daemon(&[]);
     let journal = daemon.path("flows.jsonl");
-    daemon.pods.repeat_call(100);
+    pods.repeat_call(100);
     wait_for_flows(&daemon, 100);
-    daemon.signal(Signal::KILL);
-    daemon.child.0.wait().unwrap();
+    daemon.kill().unwrap();
     let answer = why("--journal", &journal);
     assert!(answer["flows"].as_u64() < Some(100), "{answer}");
     find_gap(&answer, "the daemon was killed");
 
-    let next = Daemon::start_with(TestPods { net: daemon.pods.net }, &["--journal", journal.to_str().unwrap()]);
+    let next = pods.daemon().folder(&daemon.folder).start().unwrap();
     for answer in [why("--journal", &journal), why("--socket", &next.path("flows.sock"))] {
         find_gap(&answer, "are missing: the daemon was killed");
     }
@@ -94,30 +92,34 @@ fn admits_the_time_of_the_records_that_a_killed_daemon_held() {
 
 #[test]
 fn admits_every_record_that_a_full_disk_has_lost() {
-    for signal in [Signal::TERM, Signal::KILL] {
+    for signal in ["TERM", "KILL"] {
         let disk = SmallDisk::mount();
         let (journal, filler) = (disk.0.path().join("flows.jsonl"), disk.0.path().join("filler"));
-        let args = ["--journal", journal.to_str().unwrap()];
-        let mut daemon = Daemon::start(&args);
-        daemon.pods.repeat_call(10);
+        let (pods, flag) = (TestPods::new(), format!("--journal={}", journal.display()));
+        let start = || {
+            let on_disk = pods.daemon().deviate(Deviation::Flag(&flag), "the disk must be small");
+            on_disk.deviate(Deviation::Flag("--journal-fold=off"), "each call must need room").start().unwrap()
+        };
+        let daemon = start();
+        pods.repeat_call(10);
         wait_for_answer("--journal", &journal, |answer| answer["flows"] == 10);
         fs::write(&filler, vec![0; 1 << 20]).unwrap_err();
-        daemon.pods.repeat_call(520);
+        pods.repeat_call(520);
         wait_for_flows(&daemon, 530);
         let is_admitted = |answer: &Value| {
             let missing = 530 - answer["flows"].as_u64().unwrap();
             missing > 500 && answer["gaps"].to_string().contains(&format!("the journal lost {missing} records"))
         };
         wait_for_answer("--journal", &journal, is_admitted);
-        daemon.signal(signal);
-        daemon.child.0.wait().unwrap();
+        daemon.signal(signal).unwrap();
+        daemon.wait().unwrap();
         assert!(is_admitted(&why("--journal", &journal)));
 
         fs::remove_file(filler).unwrap();
-        let next = Daemon::start_with(TestPods { net: daemon.pods.net }, &args);
+        let next = start();
         for answer in [why("--journal", &journal), why("--socket", &next.path("flows.sock"))] {
             assert!(is_admitted(&answer), "{answer}");
         }
-        assert_eq!(find_notices(&journal, "killed").len(), usize::from(signal == Signal::KILL));
+        assert_eq!(find_notices(&journal, "killed").len(), usize::from(signal == "KILL"));
     }
 }
