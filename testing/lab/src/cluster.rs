@@ -10,7 +10,7 @@ mod config;
 mod node;
 
 use std::fs;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -61,6 +61,7 @@ impl Cluster {
         let run = run::guard(Run::begin()?)?;
         config::write_credentials(folder.path(), options.nodes)?;
         let namespaces = run.create_resource(|| create_network(&run, options.nodes))?;
+        start_registry(&run).await?;
         let kubectl = programs.kubernetes("kubectl");
         let mut nodes = Vec::new();
         for (netns, number) in namespaces.iter().zip(1..) {
@@ -134,6 +135,23 @@ impl Cluster {
     }
 }
 
+async fn start_registry(run: &Run) -> Result<()> {
+    let mut crane = Command::new(programs::tools_folder().join("crane"));
+    crane.args(["registry", "serve", "--address", &REGISTRY_ADDRESS.to_string()]);
+    let log = run.folder().join("registry.log");
+    crane.stdin(Stdio::null()).stdout(Stdio::null()).stderr(fs::File::create(&log)?);
+    let process = run.spawn(crane).context("cannot start the registry; install crane with `cargo xtask setup`")?;
+    wait_until("the registry listens", async || {
+        let ended = process.lock().unwrap_or_else(PoisonError::into_inner).try_wait()?;
+        let log = fs::read_to_string(&log)?;
+        match ended {
+            Some(status) => bail!("the registry ended with {status}: {log}"),
+            None => Ok(log.contains("serving on port")),
+        }
+    })
+    .await
+}
+
 /// Requests the list at `path`, and counts its matching items. Returns 0 if the API server does not answer.
 async fn count_items(api: &ApiClient, path: &str, matches: impl Fn(&Value) -> bool) -> usize {
     let Ok(response) = api.get(path).await else { return 0 };
@@ -141,13 +159,13 @@ async fn count_items(api: &ApiClient, path: &str, matches: impl Fn(&Value) -> bo
     list["items"].as_array().map_or(0, |items| items.iter().filter(|item| matches(item)).count())
 }
 
-fn is_ready(node: &Value) -> bool {
-    let conditions = node["status"]["conditions"].as_array();
+pub(crate) fn is_ready(node_or_pod: &Value) -> bool {
+    let conditions = node_or_pod["status"]["conditions"].as_array();
     conditions.is_some_and(|all| all.iter().any(|one| one["type"] == "Ready" && one["status"] == "True"))
 }
 
 /// Runs a program and returns its output. An error contains its stderr.
-fn run_program(command: &mut Command) -> Result<String> {
+pub(crate) fn run_program(command: &mut Command) -> Result<String> {
     let name = command.get_program().to_string_lossy().into_owned();
     let output = command.output().with_context(|| format!("cannot run {name}"))?;
     if !output.status.success() {
@@ -158,6 +176,8 @@ fn run_program(command: &mut Command) -> Result<String> {
 
 /// The machine's own address in the network of the nodes. Pods can reach it.
 pub const MACHINE_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 88, 0, 1);
+/// The registry from which the nodes can pull. It has no TLS and no logins, and keeps its images in memory.
+pub const REGISTRY_ADDRESS: SocketAddrV4 = SocketAddrV4::new(MACHINE_ADDRESS, 5959);
 /// The address of the API server, which runs on the first node.
 const API_ADDRESS: Ipv4Addr = node_address(1);
 const SERVICE_RANGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 16);

@@ -61,27 +61,7 @@ impl Prometheus {
     /// Waits until a query has a result, and returns it. Prometheus scrapes for the first time about a second after its
     /// start.
     pub fn wait_for_result(&self, query: &str) -> Result<Vec<Value>> {
-        let start = clock::now();
-        for query_number in 0..MAX_QUERIES {
-            clock::sleep_until(start + u64::from(query_number) * QUERY_INTERVAL);
-            let result = self.query(query)?;
-            if !result.is_empty() {
-                return Ok(result);
-            }
-        }
-        bail!("Prometheus has no result for {query}")
-    }
-
-    /// Returns the current result of a query. It is empty while Prometheus is not ready.
-    fn query(&self, query: &str) -> Result<Vec<Value>> {
-        let encoded = query.bytes().fold(String::new(), |text, byte| format!("{text}%{byte:02x}"));
-        let mut stream = TcpStream::connect(self.address).context("Prometheus does not listen any more")?;
-        write!(stream, "GET /api/v1/query?query={encoded} HTTP/1.0\r\n\r\n")?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response)?;
-        let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
-        let response = serde_json::from_str::<Value>(body).unwrap_or_default();
-        Ok(response["data"]["result"].as_array().cloned().unwrap_or_default())
+        wait_for_result(self.address, query)
     }
 }
 
@@ -90,6 +70,31 @@ impl Drop for Prometheus {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
+}
+
+/// Waits until a query has a result in the Prometheus at `address`, and returns it.
+pub fn wait_for_result(address: SocketAddr, query: &str) -> Result<Vec<Value>> {
+    let start = clock::now();
+    for query_number in 0..MAX_QUERIES {
+        clock::sleep_until(start + u64::from(query_number) * QUERY_INTERVAL);
+        let result = run_query(address, query)?;
+        if !result.is_empty() {
+            return Ok(result);
+        }
+    }
+    bail!("Prometheus has no result for {query}")
+}
+
+/// Returns the current result of a query. It is empty while Prometheus is not ready.
+fn run_query(address: SocketAddr, query: &str) -> Result<Vec<Value>> {
+    let encoded = query.bytes().fold(String::new(), |text, byte| format!("{text}%{byte:02x}"));
+    let mut stream = TcpStream::connect(address).context("Prometheus does not listen any more")?;
+    write!(stream, "GET /api/v1/query?query={encoded} HTTP/1.0\r\n\r\n")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+    let response = serde_json::from_str::<Value>(body).unwrap_or_default();
+    Ok(response["data"]["result"].as_array().cloned().unwrap_or_default())
 }
 
 /// Returns the path of `prometheus` or `promtool`.

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, SanType};
 use serde::{Deserialize, Serialize};
 
-use super::{API_ADDRESS, POD_RANGE, SERVICE_RANGE, node_address, pod_range};
+use super::{API_ADDRESS, POD_RANGE, REGISTRY_ADDRESS, SERVICE_RANGE, node_address, pod_range};
 use crate::kubernetes::{ApiClient, render_kubeconfig, service_account_keys};
 use crate::programs::NodePrograms;
 use crate::tls::{CertificateAuthority, SignedCertificate, distinguished_name};
@@ -73,6 +73,8 @@ disabled_plugins = ["io.containerd.nri.v1.nri", "io.containerd.snapshotter.v1.au
   # If this machine is itself a container, it may be unable to lower an OOM score.
   restrict_oom_score_adj = true
   disable_apparmor = true
+  [plugins."io.containerd.grpc.v1.cri".registry.mirrors."{REGISTRY_ADDRESS}"]
+    endpoint = ["http://{REGISTRY_ADDRESS}"]
   [plugins."io.containerd.grpc.v1.cri".cni]
     bin_dir = "{CNI_PROGRAMS}"
     conf_dir = "{CNI_CONFIG}"

@@ -141,7 +141,7 @@ const EXTENSIONS: &str = "extensions.istio.io";
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
 const RBAC: &str = "rbac.authorization.k8s.io";
 
-const RESOURCES: [Resource; 42] = [
+const RESOURCES: [Resource; 43] = [
     Resource(CORE, "Namespace", "namespaces", None, false),
     Resource(CORE, "Node", "nodes", Some("minions"), false),
     Resource(CORE, "Pod", "pods", None, true),
@@ -184,6 +184,7 @@ const RESOURCES: [Resource; 42] = [
     Resource("apiextensions.k8s.io", "CustomResourceDefinition", "customresourcedefinitions", None, false),
     Resource("apps", "DaemonSet", "daemonsets", None, true),
     Resource("apps", "Deployment", "deployments", None, true),
+    Resource("apps", "StatefulSet", "statefulsets", None, true),
 ];
 
 /// Kinds whose objects the API server needs, such as its own ClusterRoles and Istio's CustomResourceDefinitions.

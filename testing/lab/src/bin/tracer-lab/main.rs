@@ -15,7 +15,7 @@ use serde_json::json;
 use tracer_lab::apps::client;
 use tracer_lab::apps::server::ServerArgs;
 use tracer_lab::apps::session::SessionArgs;
-use tracer_lab::cluster::{Cluster, ClusterOptions, NodeArgs, RuncArgs};
+use tracer_lab::cluster::{Cluster, ClusterOptions, NodeArgs, REGISTRY_ADDRESS, RuncArgs};
 use tracer_lab::traffic::grpc::GrpcArgs;
 use tracer_lab::traffic::keep_alive::KeepAliveArgs;
 use tracer_lab::ztunnel::ZtunnelArgs;
@@ -171,7 +171,8 @@ impl ClusterArgs {
         let options = ClusterOptions { nodes, images, has_pod_cidrs: !no_pod_cidrs, has_dns: dns };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let cluster = runtime.block_on(Cluster::up(&options))?;
-        println!("{}", json!({ "kubeconfig": cluster.kubeconfig(), "folder": cluster.folder() }));
+        let (kubeconfig, folder) = (cluster.kubeconfig(), cluster.folder());
+        println!("{}", json!({ "kubeconfig": kubeconfig, "folder": folder, "registry": REGISTRY_ADDRESS }));
         loop {
             thread::park();
         }
