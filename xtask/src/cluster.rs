@@ -121,12 +121,12 @@ pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, content: ClusterCo
             let log = fs::read_to_string(folder.join(LOG_FILE)).unwrap_or_default();
             bail!("no cluster: tracer-lab ended with {status}: {}", log.trim_end());
         }
-        if let Some(kubeconfig) = read_kubeconfig(&folder) {
+        if let Some((kubeconfig, registry)) = read_addresses(&folder) {
             eprintln!("{nodes} nodes Ready after {:.1} s, with {} on them", elapsed(), image::NAME);
             if with_istio {
                 shell::run(istio_tests(workspace)?.arg("install").arg(&kubeconfig).args(content.flag()))?;
             }
-            print_instructions(workspace, &kubeconfig, content);
+            print_instructions(workspace, &kubeconfig, &registry, content);
             return Ok(kubeconfig);
         }
         pause();
@@ -256,9 +256,17 @@ pub(crate) fn prepare_tests(workspace: &Workspace) -> Result<()> {
     image::build_test_image(workspace).map(drop)
 }
 
-fn print_instructions(workspace: &Workspace, kubeconfig: &Path, content: ClusterContent<'_>) {
+/// Installs the programs and builds the images that the tests `daemonset::` use.
+pub(crate) fn prepare_daemonset_test(workspace: &Workspace) -> Result<()> {
+    prepare_tests(workspace)?;
+    setup::ensure(workspace, &[Part::Envoy, Part::IstioCrds, Part::LabImages])?;
+    workspace.build_programs(Profile::Dev, &["tracer-lab"]).map(drop)
+}
+
+fn print_instructions(workspace: &Workspace, kubeconfig: &Path, registry: &str, content: ClusterContent<'_>) {
     let kubectl = workspace.tools().join("kubernetes/bin/kubectl");
     println!("export KUBECONFIG={}", kubeconfig.display());
+    println!("export IMAGE={registry}/mesh-tracer:{}", env!("CARGO_PKG_VERSION"));
     println!("alias kubectl={}", kubectl.display());
     if content != ClusterContent::Nothing {
         let istioctl = istio_folder(workspace).join("bin/istioctl");
@@ -272,7 +280,7 @@ fn print_instructions(workspace: &Workspace, kubeconfig: &Path, content: Cluster
         );
         eprintln!("  kubectl exec -n mesh-tracer ds/mesh-tracer -- mesh-tracer why search/es");
     } else if content == ClusterContent::Nothing {
-        eprintln!("For example, install mesh-tracer:");
+        eprintln!("Install mesh-tracer with the README's commands, or with the debug image that is on the nodes:");
         eprintln!("  kubectl apply -k manifests/overlays/local");
     }
     eprintln!("`cargo xtask cluster down` stops the cluster.");
@@ -285,8 +293,8 @@ fn running_pid(folder: &Path) -> Option<u32> {
     program.to_string_lossy().contains("tracer-lab").then_some(pid)
 }
 
-/// Returns the path of the kubeconfig. `tracer-lab` prints this path when the cluster is ready.
-fn read_kubeconfig(folder: &Path) -> Option<PathBuf> {
+/// Returns the path of the kubeconfig and the address of the registry. `tracer-lab` prints them when the cluster is ready.
+fn read_addresses(folder: &Path) -> Option<(PathBuf, String)> {
     let output: Value = serde_json::from_str(&fs::read_to_string(folder.join(OUTPUT_FILE)).ok()?).ok()?;
-    output["kubeconfig"].as_str().map(PathBuf::from)
+    Some((output["kubeconfig"].as_str()?.into(), output["registry"].as_str()?.to_owned()))
 }

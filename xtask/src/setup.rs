@@ -13,7 +13,9 @@ pub(crate) mod rust_tools;
 mod conda_programs;
 mod debian;
 mod downloads;
+mod image_files;
 mod kubernetes;
+mod lab_images;
 mod prebuilt;
 mod store;
 
@@ -63,6 +65,10 @@ pub(crate) enum Part {
     Musl,
     /// The image for the cases of `testing/apps`. Like `Istio`, this part is not in `ALL`.
     Apps,
+    /// The images of a sidecar and of Prometheus. They contain files of `Envoy`, `MeshPrograms` and `NodePrograms`.
+    LabImages,
+    /// A program that uploads images, and serves the registry of the lab's cluster.
+    Crane,
     Helm,
     /// A linter for the GitHub workflows.
     Actionlint,
@@ -82,7 +88,7 @@ pub(crate) enum Part {
 
 impl Part {
     /// The parts that `cargo xtask setup` installs.
-    pub(crate) const ALL: [Part; 20] = [
+    pub(crate) const ALL: [Part; 22] = [
         Part::MeshPrograms,
         Part::RustSrc,
         Part::BpfLinker,
@@ -93,6 +99,8 @@ impl Part {
         Part::KubernetesNode,
         Part::NodePrograms,
         Part::IstioCrds,
+        Part::LabImages,
+        Part::Crane,
         Part::Helm,
         Part::Actionlint,
         Part::CargoAuditable,
@@ -114,8 +122,9 @@ impl Part {
     /// The parts for the tests on this machine's kernel.
     pub(crate) const TEST: [Part; 6] =
         [Part::MeshPrograms, Part::Envoy, Part::KubernetesApi, Part::IstioCrds, Part::Helm, Part::Prometheus];
-    pub(crate) const CLUSTER: [Part; 4] = [Part::MeshPrograms, Part::KubernetesNode, Part::NodePrograms, Part::Helm];
-    pub(crate) const RELEASE: [Part; 2] = [Part::Helm, Part::ReleasePrograms];
+    pub(crate) const CLUSTER: [Part; 5] =
+        [Part::MeshPrograms, Part::KubernetesNode, Part::NodePrograms, Part::Crane, Part::Helm];
+    pub(crate) const RELEASE: [Part; 3] = [Part::Crane, Part::Helm, Part::ReleasePrograms];
     /// The parts for virtual machines. `MeshPrograms` is included, because the guests get copies of this machine's
     /// programs, such as `ip` and `iptables`. Kernels are installed separately.
     pub(crate) const VM: [Part; 2] = [Part::MeshPrograms, Part::Qemu];
@@ -141,6 +150,8 @@ impl Part {
             Part::Musl => prebuilt::missing_musl(workspace),
             Part::Apps => apps::missing(workspace),
             Part::Nextest => conda_programs::missing(workspace, &conda_programs::NEXTEST),
+            Part::LabImages => lab_images::missing(workspace),
+            Part::Crane => conda_programs::missing(workspace, &conda_programs::CRANE),
             Part::Helm => conda_programs::missing(workspace, &conda_programs::HELM),
             Part::Actionlint => conda_programs::missing(workspace, &conda_programs::ACTIONLINT),
             Part::ReleasePrograms => conda_programs::missing(workspace, &conda_programs::RELEASE_PROGRAMS),
@@ -172,6 +183,8 @@ impl Part {
             Part::Musl => prebuilt::install_musl(workspace),
             Part::Apps => apps::install(workspace),
             Part::Nextest => conda_programs::install(workspace, &conda_programs::NEXTEST),
+            Part::LabImages => lab_images::install(workspace),
+            Part::Crane => conda_programs::install(workspace, &conda_programs::CRANE),
             Part::Helm => conda_programs::install(workspace, &conda_programs::HELM),
             Part::Actionlint => conda_programs::install(workspace, &conda_programs::ACTIONLINT),
             Part::ReleasePrograms => conda_programs::install(workspace, &conda_programs::RELEASE_PROGRAMS),

@@ -12,7 +12,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::debian::{self, DebianProgram, PrivateApt, STABLE_SUITE};
-use super::downloads::{self, Download};
+use super::downloads;
+use super::lab_images::{PROMETHEUS, unpack_prometheus};
 use super::{InstallStamp, move_into_place};
 use crate::oci::{self, ImageConfig, LayerFormat};
 use crate::shell;
@@ -25,14 +26,7 @@ const PACKAGES: &str = "bash busybox-static curl etcd-client etcd-server libaio1
     nats-server openjdk-17-jre-headless prometheus-alertmanager prometheus-redis-exporter \
     redis-server redis-tools";
 
-/// Debian builds Prometheus without the service discovery for Kubernetes.
-const PROMETHEUS: Download = Download {
-    url: "https://conda.anaconda.org/conda-forge/linux-64/prometheus-2.34.0-ha8f183a_0.tar.bz2",
-    sha256: "8fa3d0b91d722c2e98ce9f74f497f9e5a7134f60cd9454766a84bd887b948954",
-};
-
-const BUILD_PROGRAMS: [DebianProgram; 2] =
-    [DebianProgram { name: "mvn", package: "maven" }, DebianProgram { name: "bzip2", package: "bzip2" }];
+const BUILD_PROGRAMS: [DebianProgram; 1] = [DebianProgram { name: "mvn", package: "maven" }];
 
 const JAVA_HOME: &str = "usr/lib/jvm/java-17-openjdk-amd64";
 
@@ -64,8 +58,7 @@ pub(super) fn install(workspace: &Workspace) -> Result<()> {
     let build_folder = downloads::create_build_folder(workspace, "apps")?;
     let apt = PrivateApt::new(workspace, "apps", &[STABLE_SUITE])?;
     let root = apt.unpack(&PACKAGES.split_whitespace().map(str::to_owned).collect::<Vec<_>>())?;
-    let prometheus = downloads::download(&PROMETHEUS, &build_folder)?;
-    shell::run(Command::new("tar").arg("-xjf").arg(prometheus).arg("-C").arg(&root).arg("bin/prometheus"))?;
+    unpack_prometheus(&root)?;
     copy_kafka(workspace, &build_folder, &root)?;
     copy_libraries(&root)?;
     link_programs(&root)?;

@@ -1,4 +1,4 @@
-//! Standalone programs from conda-forge: Helm, actionlint, nextest, and the programs that publish a release.
+//! Standalone programs from conda-forge: Helm, actionlint, nextest, crane, and the programs that publish a release.
 
 use std::fs;
 
@@ -43,15 +43,16 @@ pub(super) const NEXTEST: [CondaProgram; 1] = [CondaProgram {
     },
 }];
 
-pub(super) const RELEASE_PROGRAMS: [CondaProgram; 3] = [
-    CondaProgram {
-        name: "crane",
-        purpose: "which uploads images",
-        package: Download {
-            url: "https://conda.anaconda.org/conda-forge/linux-64/crane-0.21.6-hfc2019e_0.conda",
-            sha256: "9ea6c7b64f5599813539a0c28f8a1359efe8fc05ac32fdc30793e0d5927d6ae9",
-        },
+pub(super) const CRANE: [CondaProgram; 1] = [CondaProgram {
+    name: "crane",
+    purpose: "which uploads images",
+    package: Download {
+        url: "https://conda.anaconda.org/conda-forge/linux-64/crane-0.21.6-hfc2019e_0.conda",
+        sha256: "9ea6c7b64f5599813539a0c28f8a1359efe8fc05ac32fdc30793e0d5927d6ae9",
     },
+}];
+
+pub(super) const RELEASE_PROGRAMS: [CondaProgram; 2] = [
     CondaProgram {
         name: "cosign",
         purpose: "which signs a release",

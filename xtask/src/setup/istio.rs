@@ -5,17 +5,17 @@
 //! lacks a few of Istio's filters, so `istio.yaml` and `hbone.yaml` in `testing/lab/istio` turn these filters off.
 
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
-use serde_json::{Value, json};
+use serde_json::Value;
 use tracer_harness::istio_files::{GATEWAY_API_FOLDER, istio_folder, source_folder};
 
+use super::image_files::{build_image, copy_iptables, copy_libraries, install_file};
 use super::prebuilt::ENVOY_VERSION;
 use super::{InstallStamp, move_into_place, remove_leftover};
-use crate::oci::{self, ImageConfig, LayerFormat};
 use crate::shell;
 use crate::workspace::Workspace;
 
@@ -112,38 +112,6 @@ fn download_module(workspace: &Workspace, name: &str) -> Result<PathBuf> {
     Ok(PathBuf::from(folder))
 }
 
-/// Creates an image from the files that `fill` puts into a folder.
-fn build_image(
-    build_folder: &Path,
-    name: &str,
-    user: u32,
-    program: &str,
-    fill: impl FnOnce(&Path) -> Result<()>,
-) -> Result<()> {
-    let root = build_folder.join("root");
-    let tmp = root.join("tmp");
-    fs::create_dir_all(&tmp).with_context(|| format!("cannot create {}", tmp.display()))?;
-    fs::set_permissions(&tmp, fs::Permissions::from_mode(0o1777)).context("cannot make an image's /tmp writable")?;
-    fill(&root)?;
-    let container_config = json!({ "User": user.to_string(), "Entrypoint": [program] });
-    let config = ImageConfig {
-        name: format!("localhost/{name}"),
-        architecture: "amd64",
-        container_config,
-        layer: LayerFormat::Plain,
-    };
-    let file = name.split(':').next().unwrap_or(name);
-    oci::pack_image(&root, &config, &build_folder.join(format!("{file}.tar")))?;
-    fs::remove_dir_all(&root).with_context(|| format!("cannot remove {}", root.display()))
-}
-
-fn install_file(from: &Path, root: &Path, to: &str) -> Result<()> {
-    let to = root.join(to);
-    let folder = to.parent().context("the file's path has no folder")?;
-    fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
-    fs::copy(from, &to).map(drop).with_context(|| format!("cannot copy {} to {}", from.display(), to.display()))
-}
-
 /// Adds Istio's template of Envoy's bootstrap, without the extension that looks up the labels of peers for metrics.
 /// The standard Envoy lacks it, and no setting turns it off for a waypoint.
 fn write_bootstrap(module: &Path, root: &Path) -> Result<()> {
@@ -152,39 +120,6 @@ fn write_bootstrap(module: &Path, root: &Path) -> Result<()> {
     fs::create_dir_all(&folder)?;
     fs::write(folder.join("envoy_bootstrap_tmpl.json"), template.replace("if .metadata_discovery", "if false"))
         .context("cannot write the template of Envoy's bootstrap")
-}
-
-/// Adds iptables, with which Istio's init container and istio-cni set the capture rules.
-fn copy_iptables(root: &Path) -> Result<()> {
-    let program = fs::canonicalize("/usr/sbin/iptables-nft").context("cannot find /usr/sbin/iptables-nft")?;
-    let name = program.file_name().context("iptables-nft has no file name")?.to_string_lossy().into_owned();
-    install_file(&program, root, &format!("usr/sbin/{name}"))?;
-    for family in ["iptables-nft", "ip6tables-nft"] {
-        for job in ["", "-save", "-restore"] {
-            let link = root.join(format!("usr/sbin/{family}{job}"));
-            symlink(&name, &link).with_context(|| format!("cannot link {}", link.display()))?;
-        }
-    }
-    for folder in fs::read_dir("/usr/lib").context("no /usr/lib")?.flatten() {
-        let Ok(matches) = fs::read_dir(folder.path().join("xtables")) else { continue };
-        matches.flatten().try_for_each(|entry| copy_to_same_path(&entry.path(), root))?;
-    }
-    copy_libraries(root, &program)
-}
-
-/// Adds the libraries that `program` loads. `ldd` fails for a static program, which needs none.
-fn copy_libraries(root: &Path, program: &Path) -> Result<()> {
-    let output = Command::new("ldd").arg(program).output().context("cannot run ldd")?;
-    let output = String::from_utf8_lossy(&output.stdout);
-    if output.contains("not found") {
-        bail!("cannot run {} with the libraries of this machine:\n{output}", program.display());
-    }
-    let mut paths = output.split_whitespace().filter(|word| word.starts_with('/') && word.contains(".so"));
-    paths.try_for_each(|path| copy_to_same_path(Path::new(path), root))
-}
-
-fn copy_to_same_path(file: &Path, root: &Path) -> Result<()> {
-    install_file(file, root, file.display().to_string().trim_start_matches('/'))
 }
 
 /// Returns a `go` command for the module in `folder`. The command ignores the user's Go workspace.
