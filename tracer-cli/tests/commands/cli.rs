@@ -106,22 +106,26 @@ fn commands_in_the_documentation_are_valid() {
     assert!(count > 15, "{count}");
 }
 
-/// A new user pastes these commands in a fresh clone.
+/// A new user pastes these commands in a fresh clone. In a printed answer, `...` stands for lines that are left out.
 #[test]
-fn the_first_commands_of_the_readme_need_only_the_clone() {
+fn the_examples_of_the_readme_are_real_and_need_only_the_clone() {
     let checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let readme = fs::read_to_string(checkout.join("README.md")).unwrap();
-    let commands = readme.split("```\n").nth(1).unwrap();
-    assert!(commands.starts_with("cargo xtask demo "), "{commands}");
-    let answer = |line: &str| {
-        let words: Vec<_> = line.split(" #").next().unwrap().split_whitespace().collect();
+    let run_example = |start: &str| {
+        let block = readme.split("```\n").find(|block| block.starts_with(start)).unwrap();
+        let (line, shown) = block.split_once('\n').unwrap();
+        let words: Vec<_> = line.trim_start_matches("$ ").split_whitespace().skip(1).collect();
         let output = mesh_tracer(&words).current_dir(&checkout).output().unwrap();
         assert!(output.status.success(), "{line}: {}", stderr(&output));
-        stdout(&output)
+        (stdout(&output), shown)
     };
-    let answers: Vec<_> = commands.lines().filter_map(|line| line.strip_prefix("mesh-tracer ")).map(answer).collect();
-    let [why, explain] = &answers[..] else { panic!("{commands}") };
-    assert!(why.contains("REJECTED  plaintext-to-strict"), "{why}");
+    let (why, shown) = run_example("$ mesh-tracer why ");
+    assert!(shown.contains("REJECTED  plaintext-to-strict"), "{shown}");
+    let mut rest = why.as_str();
+    for part in shown.split("...\n") {
+        rest = rest.split_once(part).unwrap_or_else(|| panic!("the answer lacks\n{part}\nin\n{why}")).1;
+    }
+    let (explain, _) = run_example("mesh-tracer explain ");
     assert!(explain.starts_with("MESH-ROUTED  service-vip"), "{explain}");
 }
 
