@@ -12,9 +12,16 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-use tracer_lab::cluster::Cluster;
+use tracer_harness::workspace::Workspace;
+use tracer_lab::cluster::{Cluster, REGISTRY_ADDRESS};
 
-pub(crate) struct Kubectl<'c>(&'c Cluster);
+use crate::pages::documented_commands;
+
+/// The clients of a cluster, with assertions instead of errors.
+pub(crate) struct Kubectl<'c> {
+    cluster: &'c Cluster,
+    client: tracer_harness::kubectl::Kubectl,
+}
 
 #[derive(Clone, Debug)]
 pub(crate) struct Pod {
@@ -28,19 +35,18 @@ pub(crate) struct KubectlProcess(Child);
 
 impl<'c> Kubectl<'c> {
     pub(crate) fn new(cluster: &'c Cluster) -> Self {
-        Self(cluster)
+        let client = tracer_harness::kubectl::Kubectl::new(&Workspace::current(), &cluster.kubeconfig()).unwrap();
+        Self { cluster, client }
     }
 
     /// Returns the output. Panics if the command fails.
     pub(crate) fn run(&self, args: &[&str]) -> String {
-        let (is_success, output) = self.try_run(args);
-        assert!(is_success, "kubectl {args:?}: {output}");
-        output
+        self.client.run(args).unwrap()
     }
 
     /// Returns whether the command succeeds, and its output. If it fails, the output includes the errors.
     pub(crate) fn try_run(&self, args: &[&str]) -> (bool, String) {
-        let output = self.0.kubectl().args(args).output().unwrap();
+        let output = self.client.command(args).output().unwrap();
         let text = [&output.stdout[..], if output.status.success() { &[] } else { &output.stderr }].concat();
         (output.status.success(), String::from_utf8(text).unwrap())
     }
@@ -97,13 +103,17 @@ impl<'c> Kubectl<'c> {
         KubectlProcess(self.plugin_command(args).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap())
     }
 
-    /// Runs a line in a shell, in the root of the repository.
-    pub(crate) fn run_shell(&self, line: &str) {
-        let mut shell = Command::new("sh");
-        shell.args(["-ec", line]).env("IMAGE", "localhost/mesh-tracer:0.1.0").current_dir(crate::crate_path("../.."));
+    /// Runs a line in a shell, in the root of the repository. Returns its stdout. Panics if any program of a pipeline
+    /// fails, or after five minutes.
+    pub(crate) fn run_shell(&self, line: &str) -> String {
+        let mut shell = Command::new("timeout");
+        shell.args(["300", "bash", "-o", "pipefail", "-ec", line]);
+        shell.env("IMAGE", pushed_image()).current_dir(crate::crate_path("../.."));
         let output = self.add_to_path(&mut shell).output().unwrap();
-        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(output.status.success(), "{line}: {text}");
+        let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+        let pods = || self.try_run(&["describe", "pods", "--namespace=mesh-tracer"]).1;
+        assert!(output.status.success(), "{line}: {}\n{stdout}{stderr}\n{}", output.status, pods());
+        stdout
     }
 
     /// Adds kubectl, its plugin, helm and mesh-tracer to the PATH of a shell, and sets the variables for this cluster.
@@ -129,18 +139,18 @@ impl<'c> Kubectl<'c> {
 
     /// Returns a folder that is deleted with the cluster.
     pub(crate) fn folder(&self) -> &Path {
-        self.0.folder()
+        self.cluster.folder()
     }
 
-    /// Creates a kustomization that installs `manifests/overlays/{name}`, but uses the locally built image. Returns the
+    /// Creates a kustomization that installs `manifests/overlays/{name}`, but uses the pushed image. Returns the
     /// folder of the kustomization.
     pub(crate) fn create_overlay(&self, name: &str) -> PathBuf {
-        let folder = self.0.folder().join(name);
+        let folder = self.cluster.folder().join(name);
         fs::create_dir_all(&folder).unwrap();
         let path_to_root = "../".repeat(folder.canonicalize().unwrap().components().count() - 1);
         let overlays = crate::crate_path("../../manifests/overlays").canonicalize().unwrap();
         let text = format!(
-            "resources: [{path_to_root}{}/{name}]\nimages: [{{name: mesh-tracer, newName: localhost/mesh-tracer, newTag: 0.1.0}}]\n",
+            "resources: [{path_to_root}{}/{name}]\nimages: [{{name: mesh-tracer, newName: '{REGISTRY_ADDRESS}/mesh-tracer'}}]\n",
             overlays.display().to_string().trim_start_matches('/')
         );
         fs::write(folder.join("kustomization.yaml"), text).unwrap();
@@ -148,7 +158,7 @@ impl<'c> Kubectl<'c> {
     }
 
     fn plugin_folder(&self) -> PathBuf {
-        self.0.folder().join("plugins")
+        self.cluster.folder().join("plugins")
     }
 
     fn plugin_command(&self, args: &[&str]) -> Command {
@@ -158,15 +168,15 @@ impl<'c> Kubectl<'c> {
         if !plugin.exists() {
             symlink(tracer_tests::mesh_tracer(), plugin).unwrap();
         }
-        let mut kubectl = self.0.kubectl();
+        let mut kubectl = self.cluster.kubectl();
         kubectl.env("PATH", &folder).env_remove("RUST_LOG").arg("mesh-tracer").args(args);
         kubectl
     }
 
     /// Starts a command without waiting for its end.
     pub(crate) fn spawn(&self, args: &[&str]) -> KubectlProcess {
-        let mut kubectl = self.0.kubectl();
-        kubectl.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut kubectl = self.client.command(args);
+        kubectl.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         KubectlProcess(kubectl.spawn().unwrap())
     }
 }
@@ -200,18 +210,31 @@ impl Drop for KubectlProcess {
 /// An installation of mesh-tracer on every node.
 pub(crate) struct Installation<'k> {
     kubectl: &'k Kubectl<'k>,
+    pub(crate) why_command: String,
+    uninstall_command: String,
 }
 
 /// The maximum number of attempts to find a record in a journal. Each attempt takes about a quarter of a second.
 const MAX_READS: u32 = 80;
 
 impl<'k> Installation<'k> {
-    /// Runs the commands with which the documentation installs mesh-tracer.
-    pub(crate) fn install(kubectl: &'k Kubectl<'k>, commands: &[String]) -> Self {
-        for command in commands {
+    /// Runs the commands with which the README installs mesh-tracer. The debug program and its image replace the two
+    /// release builds.
+    pub(crate) fn follow_readme(kubectl: &'k Kubectl<'k>) -> Self {
+        let commands = documented_commands("README.md", "Installation");
+        let [client, image, push, install @ .., why, uninstall] = &commands[..] else { panic!("{commands:?}") };
+        assert_eq!([client, image], ["cargo install --locked --path tracer-cli", "cargo xtask image"]);
+        // `cargo xtask` has started this test, so its program is beside mesh-tracer.
+        let push = push.strip_prefix("cargo ").unwrap();
+        kubectl.run_shell(&format!("{push} --archive '{}'", image_path().display()));
+        for command in install {
             kubectl.run_shell(command);
         }
-        Self { kubectl }
+        Self { kubectl, why_command: why.clone(), uninstall_command: uninstall.clone() }
+    }
+
+    pub(crate) fn uninstall(self) {
+        self.kubectl.run_shell(&self.uninstall_command);
     }
 
     /// Waits until the journal of this node has a record that `matches` accepts. Returns the first such record.
@@ -229,6 +252,18 @@ impl<'k> Installation<'k> {
         }
         panic!("node{node} has no such flow:\n{output}")
     }
+}
+
+/// Returns the path of the image with the debug program.
+fn image_path() -> PathBuf {
+    let image = tracer_tests::mesh_tracer().with_file_name("../image/mesh-tracer-test.tar");
+    assert!(image.is_file(), "no {}: run this test with `cargo xtask cluster test`", image.display());
+    image
+}
+
+/// Returns the name of that image in the cluster's registry.
+pub(crate) fn pushed_image() -> String {
+    format!("{REGISTRY_ADDRESS}/mesh-tracer:{}", env!("CARGO_PKG_VERSION"))
 }
 
 /// Returns the process ids of all daemons on this machine.
@@ -253,18 +288,6 @@ pub(crate) fn daemon_pid(node: &str) -> Pid {
 pub(crate) fn loaded_probes() -> Vec<String> {
     let names = loaded_programs().map(|program| program.unwrap().name_as_str().unwrap_or_default().to_owned());
     names.filter(|name| ["first_bytes", "inet_sock_set"].iter().any(|probe| name.starts_with(probe))).collect()
-}
-
-/// Returns the commands below a heading of a document.
-pub(crate) fn documented_commands(document: &str, heading: &str) -> Vec<String> {
-    let text = fs::read_to_string(crate::crate_path("../..").join(document)).unwrap();
-    let below =
-        text.split_once(&format!("\n## {heading}\n")).unwrap_or_else(|| panic!("{document} has no {heading}")).1;
-    let section = below.split("\n## ").next().unwrap_or_default();
-    let lines = section.split("```\n").skip(1).step_by(2).flat_map(str::lines);
-    let is_command =
-        |line: &&str| ["cargo ", "helm ", "kubectl ", "ln ", "mesh-tracer "].iter().any(|word| line.starts_with(word));
-    lines.filter(is_command).map(str::to_owned).collect()
 }
 
 /// Sends a request. Returns the whole response.

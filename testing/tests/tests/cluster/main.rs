@@ -1,16 +1,17 @@
 //! Tests the manifests, the image and the documentation in a real Kubernetes cluster of two nodes. Both nodes run on
 //! this machine and share its kernel.
 //!
-//! The test needs root, and the image and the setup of `cargo xtask cluster test`.
+//! The tests need root, and the images and the setup of `cargo xtask test --only daemonset,cluster`.
 
 #![expect(clippy::unwrap_used, reason = "in a test an unwrap is an assertion with a line number")]
 
+mod daemonset;
 mod kubectl;
+mod pages;
 mod platforms;
 
-use kubectl::{
-    Installation, Kubectl, Pod, daemon_pid, daemon_pids, documented_commands, get, get_lines, loaded_probes,
-};
+use kubectl::{Installation, Kubectl, Pod, daemon_pid, daemon_pids, get, get_lines, loaded_probes};
+use pages::{documented_block, documented_commands};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -21,13 +22,6 @@ use std::process::Command;
 use tracer_lab::cluster::{Cluster, ClusterOptions, MACHINE_ADDRESS};
 use tracer_lab::log_store::LogStore;
 
-/// Returns the path of the image with the debug program.
-fn image_path() -> PathBuf {
-    let image = tracer_tests::mesh_tracer().with_file_name("../image/mesh-tracer-test.tar");
-    assert!(image.is_file(), "no {}: run this test with `cargo xtask cluster test`", image.display());
-    image
-}
-
 /// Returns a path in the folder of this crate.
 fn crate_path(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
@@ -37,10 +31,9 @@ fn crate_path(path: &str) -> PathBuf {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: a Kubernetes of two nodes, four minutes"]
 async fn installs_traces_upgrades_and_uninstalls() {
-    let cluster =
-        Cluster::up(&ClusterOptions { nodes: 2, images: vec![image_path()], has_pod_cidrs: true, has_dns: false })
-            .await
-            .unwrap();
+    let cluster = Cluster::up(&ClusterOptions { nodes: 2, images: Vec::new(), has_pod_cidrs: true, has_dns: false })
+        .await
+        .unwrap();
     let kubectl = Kubectl::new(&cluster);
     let probes = loaded_probes();
     assert!(probes.is_empty(), "another tracer runs on this machine: {probes:?}");
@@ -53,10 +46,7 @@ async fn installs_traces_upgrades_and_uninstalls() {
         let overlay = crate_path(&format!("../../manifests/{overlay}"));
         kubectl.run(&["apply", "-k", overlay.to_str().unwrap(), "--dry-run=server", "--validate=strict"]);
     }
-    let [install @ .., uninstall] = &documented_commands("README.md", "Installation")[..] else {
-        panic!("README has no installation")
-    };
-    let installation = Installation::install(&kubectl, install);
+    let installation = Installation::follow_readme(&kubectl);
     has_only_the_required_permissions(&kubectl);
 
     kubectl.run(&["apply", "-f", crate_path("tests/cluster/apps.yaml").to_str().unwrap()]);
@@ -81,7 +71,7 @@ async fn installs_traces_upgrades_and_uninstalls() {
     loses_no_events_in_an_upgrade(&kubectl, &first, &second);
     writes_an_event_for_repeated_rejections(&kubectl, &first, &second);
 
-    kubectl.run_shell(uninstall);
+    installation.uninstall();
     assert_uninstalled(&kubectl);
     documented_installation_works(&kubectl);
     assert_uninstalled(&kubectl);
@@ -98,7 +88,7 @@ fn assert_uninstalled(kubectl: &Kubectl<'_>) {
 }
 
 /// Runs the commands of `docs/install.md` that install and uninstall mesh-tracer. They take the image's name from the
-/// variable `IMAGE`, which `Kubectl::run_shell` sets to the locally built image.
+/// variable `IMAGE`, which `Kubectl::run_shell` sets to the pushed image.
 fn documented_installation_works(kubectl: &Kubectl<'_>) {
     let commands = documented_commands("docs/install.md", "Install and uninstall");
     assert_eq!(commands.len(), 5, "{commands:?}");
@@ -134,9 +124,8 @@ fn documented_helm_commands_work(kubectl: &Kubectl<'_>) {
 /// `why --store` must still find the flows.
 async fn explains_flows_of_a_destroyed_node(cluster: &Cluster, kubectl: &Kubectl<'_>) {
     let folder = tempfile::tempdir().unwrap();
-    let page = fs::read_to_string(crate_path("../../docs/export.md")).unwrap();
-    let documented = page.split("```yaml\n").nth(1).unwrap().split("\n```").next().unwrap();
-    let store = LogStore::start(documented, folder.path(), MACHINE_ADDRESS.into()).unwrap();
+    let documented = documented_block("docs/export.md", "yaml");
+    let store = LogStore::start(documented.trim_end(), folder.path(), MACHINE_ADDRESS.into()).unwrap();
     // Run a daemon only on node 2, so that no daemon is left after that node is destroyed.
     let only_second_node = r"nodeSelector.kubernetes\.io/hostname=node2";
     let endpoint = format!("extraEnv[0].name=OTEL_EXPORTER_OTLP_ENDPOINT,extraEnv[0].value=http://{}", store.collector);
@@ -393,10 +382,7 @@ wait_for() {
 /// Runs the commands of `docs/install.md` and `docs/oncall.md`, with the names of real pods and flows.
 fn documented_commands_work(kubectl: &Kubectl<'_>, first: &Pod, second: &Pod) {
     let pods = ReplacementPods { first, second };
-    let commands = |page, heading| {
-        let lines = documented_commands(page, heading).into_iter();
-        lines.map(|line| line.split(" #").next().unwrap_or_default().trim().to_owned())
-    };
+    let commands = |page, heading| documented_commands(page, heading).into_iter();
     let on_a_node = commands("docs/install.md", "Without a DaemonSet");
     let (daemons, clients): (Vec<_>, Vec<_>) = on_a_node.partition(|line| line.contains("mesh-tracer run "));
     let on_call = ["Start here", "More detail"].into_iter().flat_map(|heading| commands("docs/oncall.md", heading));
