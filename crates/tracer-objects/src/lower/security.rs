@@ -15,13 +15,36 @@ pub(super) fn lower_peer_authentication(
         let mode = parse_mtls_mode(&format!("spec.portLevelMtls[{port}].mode"), mtls, values);
         Some((values.parse_port("spec.portLevelMtls", port)?, mode))
     });
-    facts::PeerAuthentication {
+    let mut policy = facts::PeerAuthentication {
         key: to_object_key(metadata),
         manager: find_manager(metadata),
         port_level: port_level.collect(),
         selector: lower_selector(selector.as_ref()),
         mode: parse_mtls_mode("spec.mtls.mode", mtls, values),
         created: values.parse_creation_time(metadata),
+    };
+    for skipped in &metadata.unread {
+        mark_skipped_mode(&mut policy, &skipped.field, values);
+    }
+    policy
+}
+
+/// Makes a mode unknown that the decoder has skipped, as in `mtls: STRICT`. It would count as unset, and so as inherited.
+fn mark_skipped_mode(policy: &mut facts::PeerAuthentication, field: &str, values: &mut ValueParser) {
+    match field.split('.').collect::<Vec<_>>()[..] {
+        ["spec", "mtls", ..] => policy.mode = MtlsMode::Unknown,
+        ["spec", "portLevelMtls", port, ..] => {
+            let Ok(port) = port.parse() else { return };
+            let others = policy.port_level.iter().copied().filter(|(number, _)| *number != port);
+            policy.port_level = others.chain([(port, MtlsMode::Unknown)]).collect();
+            values.add_unread(format_args!("spec.portLevelMtls[{port}].mode"), "", "is unknown");
+        }
+        // Istio reads the ports only of a policy with a selector.
+        ["spec", "portLevelMtls"] if policy.selector.is_some() => {
+            policy.mode = MtlsMode::Unknown;
+            values.add_unread("the mode of each port", "", "is unknown");
+        }
+        _ => {}
     }
 }
 

@@ -91,3 +91,21 @@ fn the_text_counts_many_gaps_of_one_kind_and_json_has_them_all() {
     printed.assert(0, &[&format!("gap (extension): {} more; see -o json", gaps - 5)]);
     assert_eq!(printed.out.matches("gap (extension): EnvoyFilter").count(), 5);
 }
+
+#[test]
+fn a_mode_of_the_wrong_type_is_not_inherited() {
+    for (fields, is_unknown) in [
+        ("mtls: DISABLE", true),
+        ("mtls: [DISABLE]", true),
+        ("mtls: {mode: [DISABLE]}", true),
+        ("portLevelMtls: [8080]", true),
+        ("portLevelMtls: {8080: DISABLE}", true),
+        ("portLevelMtls: {8080: {mode: {}}}", true),
+        ("portLevelMtls: {9999: DISABLE}", false),
+        ("mtls: {}", false),
+    ] {
+        let spec = format!("{{selector: {{matchLabels: {{app: web}}}}, {fields}}}");
+        let printed = explain(&(shop() + &istio("PeerAuthentication", "odd", &spec)), "");
+        assert_eq!(printed.out.contains("unread-value"), is_unknown, "{fields}: {}{}", printed.out, printed.errors);
+    }
+}
