@@ -16,6 +16,8 @@ use std::sync::Arc;
 pub struct Trial<'i> {
     index: &'i mut Index,
     generation: u64,
+    /// Restored too, because a tape lacks the questions that start trials, and must replay to the same records.
+    latest_change: Ktime,
     /// For each change of the trial, how to take it back. The last entry is applied first.
     undo: Vec<Undo>,
 }
@@ -31,7 +33,7 @@ enum Undo {
 
 impl Index {
     pub(crate) fn trial(&mut self) -> Trial<'_> {
-        Trial { generation: self.generation, index: self, undo: Vec::new() }
+        Trial { generation: self.generation, latest_change: self.latest_change, index: self, undo: Vec::new() }
     }
 }
 
@@ -141,6 +143,7 @@ impl Drop for Trial<'_> {
     fn drop(&mut self) {
         self.revert_to(0);
         self.index.generation = self.generation;
+        self.index.latest_change = self.latest_change;
     }
 }
 
@@ -295,5 +298,18 @@ fn is_configuration(kind: Kind) -> bool {
         | Kind::NetworkPolicy
         | crate::plugin_policy!(Kind)
         | Kind::RevisionTag => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_trial_does_not_advance_the_time_of_the_index() {
+        let mut index = Index::default();
+        let key = ObjectKey { namespace: "shop".into(), name: "web".into() };
+        index.trial().remove(Ktime(7), Kind::Service, &key);
+        assert_eq!(index.latest_change, Ktime(0));
     }
 }
