@@ -3,6 +3,7 @@
 //! Events are the only objects that mesh-tracer writes to an API server. It writes them only with `--events`.
 
 use super::watch::{ApiError, ApiErrorKind, ApiTarget, ConnectError, RbacRule, create_client};
+use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service};
 use k8s_openapi::api::events::v1::{Event, EventSeries};
@@ -80,19 +81,21 @@ impl EventWriter {
     }
 
     /// Creates the Event, or updates the existing Event of the same series. Does not retry.
-    pub async fn write(&mut self, warning: &WarningEvent) -> Result<(), EventError> {
-        let client = match &self.client {
-            Some(client) => client.clone(),
-            None => self.client.insert(create_client(&self.target).await?).clone(),
-        };
-        let timeout = |_| EventError::Refused(format!("the API server did not answer within {TIMEOUT:?}"));
-        let written = tokio::time::timeout(TIMEOUT, self.create_or_update(&client, warning)).await;
-        let written = written.map_err(timeout).flatten();
-        if matches!(written, Err(EventError::Refused(_))) {
-            // The credentials may have changed or the connection may be broken, so the next Event gets a new client.
-            self.client = None;
-        }
-        written
+    pub fn write<'a>(&'a mut self, warning: &'a WarningEvent) -> BoxFuture<'a, Result<(), EventError>> {
+        Box::pin(async move {
+            let client = match &self.client {
+                Some(client) => client.clone(),
+                None => self.client.insert(create_client(&self.target).await?).clone(),
+            };
+            let timeout = |_| EventError::Refused(format!("the API server did not answer within {TIMEOUT:?}"));
+            let written = tokio::time::timeout(TIMEOUT, self.create_or_update(&client, warning)).await;
+            let written = written.map_err(timeout).flatten();
+            if matches!(written, Err(EventError::Refused(_))) {
+                // The credentials may have changed or the connection may be broken, so the next Event gets a new client.
+                self.client = None;
+            }
+            written
+        })
     }
 
     async fn create_or_update(&self, client: &Client, warning: &WarningEvent) -> Result<(), EventError> {

@@ -45,6 +45,7 @@ pub use timing::ApiTiming;
 use address_search::PodSightings;
 use collection::ApiCollection;
 use control_planes::ControlPlaneWatch;
+use futures_util::future::BoxFuture;
 use gateway_routes::RouteGate;
 use on_demand::OnDemandWatch;
 use std::collections::BTreeMap;
@@ -163,14 +164,17 @@ impl ClusterWatch {
     ///
     /// For each kind, the updates begin with all objects. Then `ClusterEvent::Synced` marks the end of the initial
     /// list, and changes follow. The channel `demands` is read only if `self.pods` is [`PodScope::OnDemand`].
-    pub async fn run(
-        &self,
-        connection: &Arc<ApiConnection>,
-        activity: &ActivityByKind,
+    pub fn run<'a>(
+        &'a self,
+        connection: &'a Arc<ApiConnection>,
+        activity: &'a ActivityByKind,
         updates: Sender<WatchUpdate>,
         demands: Receiver<FactDemand>,
-    ) {
-        self.run_with(WatcherSettings::new(connection, activity, &self.timing, self.streaming), updates, demands).await;
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            self.run_with(WatcherSettings::new(connection, activity, &self.timing, self.streaming), updates, demands)
+                .await;
+        })
     }
 
     async fn run_with(

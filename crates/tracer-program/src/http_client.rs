@@ -6,8 +6,8 @@ use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::{Request, Response, Uri};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::{Client, ResponseFuture};
 use hyper_util::rt::TokioExecutor;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
@@ -60,9 +60,15 @@ impl HttpClient {
         Ok(Self { client: Client::builder(TokioExecutor::new()).pool_max_idle_per_host(1).build(connector) })
     }
 
+    /// Unlike an `async fn`, this function is compiled only in this crate, and hyper's client with it.
+    #[inline(never)]
+    fn start_request(&self, request: Request<Full<Bytes>>) -> ResponseFuture {
+        self.client.request(request)
+    }
+
     /// Sends a request, and returns the head of the response. This function has no timeout, so wrap it in one.
     pub async fn send(&self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, String> {
-        let response = self.client.request(request).await;
+        let response = self.start_request(request).await;
         response.map_err(|error| message(&format!("{:#}", anyhow::Error::new(error))).into_owned())
     }
 }

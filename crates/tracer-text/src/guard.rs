@@ -378,6 +378,8 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for GuardedEntries<'_, A> {
         Ok(None)
     }
 
+    // Inlined, the decoder of a value's type would be repeated for each field of that type.
+    #[inline(never)]
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
         let Self { inner, guard, depth } = self;
         guard.depth.set(*depth + 1);

@@ -6,6 +6,7 @@ mod proxy;
 
 use super::WatchActivity;
 use super::timing::{ApiTiming, add_jitter};
+use futures_util::future::BoxFuture;
 use http_body_util::BodyExt;
 use hyper::body::Buf;
 use hyper::header::RETRY_AFTER;
@@ -292,30 +293,34 @@ fn build_client(mut config: Config) -> kube::Result<Client> {
 
 impl ApiConnection {
     /// Reads the credentials, but sends no request yet.
-    pub async fn open(target: ApiTarget, timing: ApiTiming) -> Result<Arc<Self>, ConnectError> {
-        let client = create_client_with(&target, build_client).await?;
-        let current = Mutex::new(CurrentClient { client, created: clock::ktime() });
-        Ok(Arc::new(Self { target, timing, current, renewal: tokio::sync::Mutex::default() }))
+    pub fn open(target: ApiTarget, timing: ApiTiming) -> BoxFuture<'static, Result<Arc<Self>, ConnectError>> {
+        Box::pin(async move {
+            let client = create_client_with(&target, build_client).await?;
+            let current = Mutex::new(CurrentClient { client, created: clock::ktime() });
+            Ok(Arc::new(Self { target, timing, current, renewal: tokio::sync::Mutex::default() }))
+        })
     }
 
     /// Checks that the API server answers and accepts the credentials.
     ///
     /// `ConnectError::Unreachable` may be temporary. All other errors last until the configuration is changed.
-    pub async fn check_access(self: &Arc<Self>) -> Result<(), ConnectError> {
-        let request = Request::get("/version").body(Vec::new()).map_err(kube::Error::HttpError);
-        let response = match request {
-            Ok(request) => self.client(Arc::default()).request_text(request).await,
-            Err(error) => Err(error),
-        };
-        let Err(error) = response else { return Ok(()) };
-        let ApiError { kind, why } = ApiError::from(error);
-        let url = self.target.read_config().await?.cluster_url.to_string();
-        Err(match kind {
-            ApiErrorKind::Certificate => ConnectError::Certificate { url, why },
-            ApiErrorKind::Unauthorized => ConnectError::Unauthorized { url, why },
-            // A 403 or 404 shows that the server has accepted the credentials, which is all that this check needs.
-            ApiErrorKind::Forbidden | ApiErrorKind::NotFound => return Ok(()),
-            _ => ConnectError::Unreachable { url, why },
+    pub fn check_access(self: &Arc<Self>) -> BoxFuture<'_, Result<(), ConnectError>> {
+        Box::pin(async move {
+            let request = Request::get("/version").body(Vec::new()).map_err(kube::Error::HttpError);
+            let response = match request {
+                Ok(request) => self.client(Arc::default()).request_text(request).await,
+                Err(error) => Err(error),
+            };
+            let Err(error) = response else { return Ok(()) };
+            let ApiError { kind, why } = ApiError::from(error);
+            let url = self.target.read_config().await?.cluster_url.to_string();
+            Err(match kind {
+                ApiErrorKind::Certificate => ConnectError::Certificate { url, why },
+                ApiErrorKind::Unauthorized => ConnectError::Unauthorized { url, why },
+                // A 403 or 404 shows that the server has accepted the credentials, which is all that this check needs.
+                ApiErrorKind::Forbidden | ApiErrorKind::NotFound => return Ok(()),
+                _ => ConnectError::Unreachable { url, why },
+            })
         })
     }
 

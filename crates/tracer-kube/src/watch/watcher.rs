@@ -381,6 +381,10 @@ impl CollectionWatcher {
         let watched = self.collection.watched();
         match &state {
             WatchState::Watching | WatchState::Listing | WatchState::Ended => {}
+            // No answer has a gap for this kind.
+            WatchState::Withheld { .. } if watched.kind == ObjectKind::MutatingWebhookConfiguration => {
+                info!("{watched}: {state}");
+            }
             WatchState::Forbidden { .. } | WatchState::Withheld { .. } if !self.settings.logs_refusals => {
                 debug!("{watched}: {state}");
             }
