@@ -1,4 +1,4 @@
-# Tests every pull request: plain `cargo test`, `cargo xtask test`, and the client on macOS and Windows.
+# Tests every pull request: plain `cargo test`, `cargo xtask test`, the release image, and the client on macOS and Windows.
 name: pull request
 on:
   pull_request:
@@ -24,12 +24,16 @@ jobs:
     - run: cargo test --locked
 
   test:
+    strategy:
+      fail-fast: false
+      matrix:
+        flags: ["", --only=image]
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     # The tests load probes and create network namespaces and cgroups.
     container:
       image: rust:1.95-bookworm
-      options: --privileged --cgroupns=host --pid=host
+      options: --privileged --cgroupns=host --pid=host --volume /run
     permissions:
       contents: read
     steps:
@@ -37,7 +41,7 @@ jobs:
       with:
         persist-credentials: false
     - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-    - run: .ci/run
+    - run: .ci/run ${{ matrix.flags }}
 
   client:
     strategy:

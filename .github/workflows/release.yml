@@ -12,7 +12,7 @@ jobs:
     # The tests load probes and create network namespaces and cgroups.
     container:
       image: rust:1.95-bookworm
-      options: --privileged --cgroupns=host --pid=host
+      options: --privileged --cgroupns=host --pid=host --volume /run
     permissions:
       contents: read
     steps:
@@ -22,7 +22,7 @@ jobs:
         fetch-depth: 0 # `cargo install --git` cannot read a shallow clone
     - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
     - run: .ci/run
-    - run: .ci/run --only probes,vm
+    - run: .ci/run --only image,probes,vm
 
   publish:
     needs: test

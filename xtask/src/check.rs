@@ -10,20 +10,23 @@ mod machine_paths;
 mod module_paths;
 mod rust_files;
 
-use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::shell;
 use crate::test_programs::Tally;
 use crate::workspace::{Workspace, ebpf_cargo};
-use crate::{generate, release};
+use crate::{checkout, generate, release};
 use citations::CitedDocuments;
 use findings::report;
 use machine_paths::{MachinePaths, package_settings};
 use rust_files::{file_findings, find_repeated_names};
+
+/// The pages that every user reads, and their budget.
+const MANUAL: [&str; 5] = ["docs/install.md", "docs/oncall.md", "docs/analyze.md", "docs/impact.md", "docs/limits.md"];
+const MANUAL_WORDS: usize = 6500;
 
 /// Runs every check, and returns how many passed and failed. The caller must first install the tools in `Part::CHECK`.
 pub(crate) fn all(workspace: &Workspace) -> Tally {
@@ -40,7 +43,8 @@ pub(crate) fn all(workspace: &Workspace) -> Tally {
     let deny_warnings = ["--", "--deny", "warnings"];
     tally.run_item("clippy", || {
         let clippy = ["clippy", "--quiet", "--keep-going", "--locked", "--workspace", "--all-targets"];
-        shell::run(workspace.cargo(&clippy).args(deny_warnings)).map(silent)
+        // `--all-targets` includes the benchmarks, and the feature adds the fuzz targets.
+        shell::run(workspace.cargo(&clippy).arg("--features=tracer-fuzz/targets").args(deny_warnings)).map(silent)
     });
     tally
 }
@@ -79,23 +83,33 @@ fn check_files(workspace: &Workspace, tally: &mut Tally) {
         let machine_paths = MachinePaths::new(workspace.root(), &package_settings());
         report(files.iter().flat_map(|(path, text)| machine_paths.findings(path, text)).collect())
     });
+    tally.run_item("length of the manual", || check_manual_length(&files));
+    tally.run_item("C programs", || check_c_programs(workspace, &files));
     languages::check(workspace, &files, tally);
 }
 
-/// Reads every text file that git tracks or would add. Returns paths relative to the workspace.
+/// Reads the text files of the checkout. Skips files that are not UTF-8, such as images.
 fn read_files(workspace: &Workspace) -> Result<Vec<(PathBuf, String)>> {
-    let mut git = Command::new("git");
-    git.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"]).current_dir(workspace.root());
-    let list = shell::read_output(&mut git).context("this check needs a git checkout")?;
-    let mut files = Vec::new();
-    for path in list.split_terminator('\0').map(PathBuf::from) {
-        match fs::read(workspace.root().join(&path)) {
-            // Skip files that are not UTF-8, such as images.
-            Ok(bytes) => files.extend(String::from_utf8(bytes).ok().map(|text| (path, text))),
-            // The file was deleted, but git still tracks it.
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-            Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
-        }
+    let files = checkout::read_files(workspace)?.into_iter();
+    Ok(files.filter_map(|(path, bytes)| Some((path, String::from_utf8(bytes).ok()?))).collect())
+}
+
+/// Compiles the C programs of the benchmarks and scenarios, which are otherwise compiled only when they run.
+fn check_c_programs(workspace: &Workspace, files: &[(PathBuf, String)]) -> Result<String> {
+    let programs = files.iter().map(|(path, _)| path).filter(|path| path.extension().is_some_and(|end| end == "c"));
+    shell::run(Command::new("cc").arg("-fsyntax-only").args(programs).current_dir(workspace.root()))?;
+    Ok(String::new())
+}
+
+fn check_manual_length(files: &[(PathBuf, String)]) -> Result<String> {
+    let mut words = 0;
+    for page in MANUAL {
+        let (_, text) = files.iter().find(|(path, _)| path == page).with_context(|| format!("cannot find {page}"))?;
+        words += text.split_whitespace().count();
     }
-    Ok(files)
+    ensure!(
+        words <= MANUAL_WORDS,
+        "{words} words are more than {MANUAL_WORDS}; move rules and tables to look-up pages"
+    );
+    Ok(format!("{words} words"))
 }

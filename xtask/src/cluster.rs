@@ -10,7 +10,7 @@ use serde_json::Value;
 use tracer_harness::istio_files::istio_folder;
 
 use crate::image;
-use crate::processes::pause;
+use crate::processes::{command_with_death_signal, pause};
 use crate::setup::istio::ZTUNNEL_HELP;
 use crate::setup::{self, Part};
 use crate::shell;
@@ -82,6 +82,16 @@ pub(crate) struct ScenarioArgs {
 
 /// Starts a cluster, prints how to use it, and leaves it running. Returns its kubeconfig.
 pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, content: ClusterContent<'_>) -> Result<PathBuf> {
+    start_lab(workspace, nodes, content, |program| Command::new(program))
+}
+
+/// Starts a cluster with the command that `create_command` returns for the lab's program.
+fn start_lab(
+    workspace: &Workspace,
+    nodes: u8,
+    content: ClusterContent<'_>,
+    create_command: fn(&Path) -> Command,
+) -> Result<PathBuf> {
     let with_istio = content != ClusterContent::Nothing;
     setup::ensure(workspace, &Part::CLUSTER)?;
     if with_istio {
@@ -94,7 +104,7 @@ pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, content: ClusterCo
     let image = image::build_test_image(workspace)?;
     let programs = workspace.build_programs(Profile::Dev, &["tracer-lab"])?;
     let elapsed = shell::start_stopwatch();
-    let mut command = Command::new(programs.join("tracer-lab"));
+    let mut command = create_command(&programs.join("tracer-lab"));
     command.args(["cluster", "--nodes", &nodes.to_string(), "--image"]).arg(&image);
     command.args((content == ClusterContent::CustomMeshAndWorkloads).then_some("--no-pod-cidrs"));
     for image in if with_istio { setup::istio::image_archives(workspace) } else { Vec::new() } {
@@ -112,7 +122,7 @@ pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, content: ClusterCo
     }
     let create = |name: &str| File::create(folder.join(name)).with_context(|| format!("cannot create {name}"));
     command.stdin(Stdio::null()).stdout(create(OUTPUT_FILE)?).stderr(create(LOG_FILE)?);
-    // The cluster must outlive xtask. So tracer-lab gets its own process group, where a Ctrl-C in this terminal does
+    // The cluster may outlive xtask. So tracer-lab gets its own process group, where a Ctrl-C in this terminal does
     // not reach it.
     let mut process = command.process_group(0).spawn().context("cannot start tracer-lab")?;
     fs::write(folder.join(PID_FILE), process.id().to_string()).context("cannot write the process ID of the cluster")?;
@@ -238,7 +248,9 @@ fn test_on_new_cluster(
     if running_pid(&workspace.target_folder()?).is_some() {
         bail!("a cluster is already running; stop it with `cargo xtask cluster down`");
     }
-    let result = start_cluster(workspace, nodes, content).and_then(|kubeconfig| test(&kubeconfig));
+    // The cluster ends with xtask, so that an interrupted run leaves none in the way of the next.
+    let result =
+        start_lab(workspace, nodes, content, command_with_death_signal).and_then(|kubeconfig| test(&kubeconfig));
     // Stop the cluster even if only a part of it has started.
     let stopped = stop_cluster(workspace);
     let tally = result?;

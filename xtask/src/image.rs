@@ -27,10 +27,6 @@ pub(crate) enum Architecture {
     Arm64,
 }
 
-/// The maximum size of an archive in bytes. The limit is low, because every node of a large cluster downloads the
-/// image.
-const MAX_SIZE: u64 = 18_000_000;
-
 /// The image's PATH.
 const PATH_FOLDER: &str = "/usr/local/bin";
 
@@ -84,9 +80,6 @@ pub(crate) fn build_image(workspace: &Workspace, architecture: Architecture) -> 
     let digest = pack_image(&folder, &config, &archive)?;
     let size = fs::metadata(&archive).context("cannot read the size of the image")?.len();
     println!("{} {} {digest} {:.1} MB", archive.display(), config.name, size as f64 / 1e6);
-    if size > MAX_SIZE {
-        bail!("the image has {size} bytes, but at most {MAX_SIZE} are allowed, because every node downloads it");
-    }
     Ok(archive)
 }
 

@@ -2,12 +2,14 @@
 
 mod bench;
 mod check;
+mod checkout;
 mod cluster;
 mod demo;
 mod fuzz;
 mod generate;
 mod image;
 mod oci;
+mod push;
 mod release;
 mod setup;
 mod test;
@@ -28,7 +30,7 @@ use crate::cluster::{ClusterContent, ScenarioArgs};
 use crate::image::Architecture;
 use crate::release::ReleaseTarget;
 use crate::setup::{KernelSeries, Part};
-use crate::test::TestPart;
+use crate::test::{TestArgs, TestPart};
 use crate::test_programs::Tally;
 use crate::workspace::{Profile, Workspace};
 
@@ -65,6 +67,8 @@ enum Task {
         #[arg(long, value_enum, default_value_t = Architecture::HERE)]
         arch: Architecture,
     },
+    /// Upload that image to a registry, with the credentials of `docker login`
+    Push(push::PushArgs),
     /// Run a Kubernetes cluster on this machine
     Cluster {
         #[command(subcommand)]
@@ -116,15 +120,8 @@ enum Task {
         #[arg(last = true)]
         args: Vec<String>,
     },
-    /// Run everything that a change must pass: the parts check, unit and node
-    Test {
-        /// Run all parts
-        #[arg(long)]
-        full: bool,
-        /// Run only these parts, separated by commas
-        #[arg(long, value_name = "PART", value_enum, value_delimiter = ',', conflicts_with = "full")]
-        only: Vec<TestPart>,
-    },
+    /// Run everything that a change must pass: the parts check, unit, node and daemonset
+    Test(TestArgs),
 }
 
 #[derive(Subcommand)]
@@ -210,6 +207,7 @@ fn main() -> ExitCode {
         Task::Demo { keep, kube } => demo::run_demo(&workspace, keep, kube),
         Task::Lab { task: LabTask::Clean } => clean_lab(&workspace).map(|()| true),
         Task::Image { arch } => image::build_image(&workspace, arch).map(|_| true),
+        Task::Push(args) => push::push_image(&workspace, args).map(|()| true),
         Task::Cluster { task: ClusterTask::Up { nodes, ambient: true, ztunnel, .. } } => {
             let ztunnel = ztunnel.or_else(cluster::find_ztunnel);
             let content = ClusterContent::ambient(ztunnel.as_deref());
@@ -234,9 +232,9 @@ fn main() -> ExitCode {
         Task::Cluster { task: ClusterTask::TestGenerated(args) } => {
             cluster::run_generated_tests(&workspace, &args).map(Tally::is_success)
         }
-        Task::Cluster { task: ClusterTask::Test } => Ok(test::run_parts(&workspace, &[TestPart::Cluster]).is_success()),
+        Task::Cluster { task: ClusterTask::Test } => test::run_tests(&workspace, &TestArgs::only(&[TestPart::Cluster])),
         Task::Cluster { task: ClusterTask::TestIstio } => {
-            Ok(test::run_parts(&workspace, &[TestPart::Istio, TestPart::Custom]).is_success())
+            test::run_tests(&workspace, &TestArgs::only(&[TestPart::Istio, TestPart::Custom]))
         }
         Task::Cluster { task: ClusterTask::Down } => cluster::stop_cluster(&workspace).map(|()| true),
         Task::Bench { task } => bench::start_benchmark(&workspace, &task),
@@ -269,7 +267,7 @@ fn main() -> ExitCode {
             vm::run_in_guests(&workspace, &vm::VmRequest { kernels, debs, check, args })
         }
         Task::Check => setup::ensure(&workspace, &Part::CHECK).map(|()| check::all(&workspace).is_success()),
-        Task::Test { full, only } => Ok(test::run_parts(&workspace, &TestPart::select(full, &only)).is_success()),
+        Task::Test(args) => test::run_tests(&workspace, &args),
     };
     shell::exit_code(done)
 }
@@ -299,7 +297,7 @@ mod tests {
         let mut found = 0;
         for page in ["README.md", "CONTRIBUTING.md", "docs/performance.md", "docs/install.md", "docs/releases.md"] {
             let text = fs::read_to_string(root.join(page)).expect("the page");
-            let lines = text.split("```\n").skip(1).step_by(2).flat_map(str::lines);
+            let lines = text.split("```").skip(1).step_by(2).flat_map(str::lines);
             for line in lines.filter_map(|line| line.strip_prefix("cargo xtask ")) {
                 let words = line.split('#').next().unwrap_or_default().split_whitespace();
                 if let Err(error) = CommandLine::try_parse_from(["xtask"].into_iter().chain(words)) {

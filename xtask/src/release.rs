@@ -19,6 +19,7 @@ use serde_json::Value;
 use crate::image::{self, Architecture};
 use crate::oci;
 use crate::processes::{ChildProcess, command_with_death_signal};
+use crate::push;
 use crate::setup::client_targets::ClientTarget;
 use crate::setup::{self, Part};
 use crate::shell;
@@ -175,7 +176,7 @@ pub(crate) fn publish_release(workspace: &Workspace, target: &ReleaseTarget, key
         cosign
     };
     let image = format!("{}:{VERSION}", target.image());
-    shell::run(tool(workspace, "crane").args(["push", "--index"]).arg(files.image()).arg(&image))?;
+    push::upload_folder(workspace, &files.image(), &image)?;
     let signed = with_digest(workspace, &image)?;
     shell::run(cosign("sign").arg(&signed))?;
     for architecture in [Architecture::Amd64, Architecture::Arm64] {

@@ -100,7 +100,7 @@ const KERNEL_TESTS: &str = "tracer-probes tests/kernel";
 /// Runs the tests or `mesh-tracer check` on the requested kernels. Returns whether everything succeeded.
 pub(crate) fn run_in_guests(workspace: &Workspace, request: &VmRequest) -> Result<bool> {
     setup::ensure(workspace, &Part::VM)?;
-    let built = test_programs::build_tests(workspace, "--test=kernel")?;
+    let built = test_programs::build_tests(workspace, "kernel")?;
     let mut kernels = fetch_kernels(workspace, &request.kernels)?;
     if !request.debs.is_empty() {
         kernels.push(unpack_kernel(&request.debs, &vm_folder(workspace)?)?);
@@ -133,7 +133,7 @@ pub(crate) fn run_in_guests(workspace: &Workspace, request: &VmRequest) -> Resul
 /// Runs all kernel tests, also the ignored ones, on each supported kernel.
 pub(crate) fn run_kernel_tests(workspace: &Workspace) -> Result<Tally> {
     setup::ensure(workspace, &Part::VM)?;
-    let built = test_programs::build_tests(workspace, "--test=kernel")?;
+    let built = test_programs::build_tests(workspace, "kernel")?;
     let mut kernels = fetch_kernels(workspace, &KernelSeries::SUPPORTED)?;
     for kernel in &mut kernels {
         kernel.args.push("--include-ignored".to_owned());
@@ -149,7 +149,7 @@ pub(crate) fn run_kernel_tests(workspace: &Workspace) -> Result<Tally> {
 /// Boots each kernel with a lockdown that forbids the probes. `mesh-tracer check` must name it as the cause.
 pub(crate) fn test_lockdown(workspace: &Workspace, series: &[KernelSeries]) -> Result<Tally> {
     setup::ensure(workspace, &Part::VM)?;
-    let built = test_programs::build_tests(workspace, "--test=kernel")?;
+    let built = test_programs::build_tests(workspace, "kernel")?;
     let mut kernels = fetch_kernels(workspace, series)?;
     for kernel in &mut kernels {
         (kernel.args, kernel.boot_args) = (vec!["check".to_owned()], "lockdown=confidentiality");
@@ -170,7 +170,7 @@ pub(crate) fn test_lockdown(workspace: &Workspace, series: &[KernelSeries]) -> R
 
 impl<'a> GuestJob<'a> {
     fn for_tests(workspace: &Workspace, built: &'a BuiltTests) -> Result<Self> {
-        Self::new(workspace, built, KERNEL_TESTS, &built.test_program(KERNEL_TESTS)?.program, true)
+        Self::new(workspace, built, KERNEL_TESTS, built.program("kernel")?, true)
     }
 
     fn new(workspace: &Workspace, built: &BuiltTests, name: &'a str, program: &'a Path, is_test: bool) -> Result<Self> {
