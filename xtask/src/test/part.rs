@@ -8,6 +8,7 @@ use clap::ValueEnum;
 
 use super::{nextest, release_image};
 use crate::cluster::ClusterContent;
+use crate::image::{self, Architecture};
 use crate::setup::{self, Part};
 use crate::test_programs::{self, Tally};
 use crate::workspace::Workspace;
@@ -36,7 +37,7 @@ pub(crate) enum TestPart {
     Node,
     /// The README's installation on a real kubelet, with a call of each class in a real Prometheus
     Daemonset,
-    /// The release image: its size, and the commands inside it
+    /// The release image: its size, the commands inside it, and the README's installation of it
     Image,
     /// The ignored tests that belong to no other part
     Slow,
@@ -109,7 +110,13 @@ impl TestPart {
                 cluster::prepare_daemonset_test(workspace)?;
                 self.run_ignored_tests(workspace, &[])
             }
-            Self::Image => release_image::test_image(workspace),
+            Self::Image => {
+                let archive = image::build_image(workspace, Architecture::HERE)?;
+                let mut tally = release_image::test_image(workspace, &archive)?;
+                tally += Self::Daemonset
+                    .run(&workspace.with_build_variable("MESH_TRACER_TEST_IMAGE", archive.display().to_string()))?;
+                Ok(tally)
+            }
             Self::Slow => {
                 setup::ensure(workspace, &[&Part::TEST[..], &[Part::GrpcPeers]].concat())?;
                 let others = IGNORED_TESTS.map(|(_, program, tests)| format!("(binary(={program}) and {tests})"));

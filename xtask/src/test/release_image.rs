@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::image::{self, Architecture};
+use crate::image;
 use crate::shell;
 use crate::test_programs::Tally;
 use crate::workspace::{Profile, Workspace};
@@ -31,11 +31,10 @@ const COMMANDS: [(&str, i32); 10] = [
     ("completions bash", 0),
 ];
 
-pub(super) fn test_image(workspace: &Workspace) -> Result<Tally> {
-    let archive = image::build_image(workspace, Architecture::HERE)?;
+pub(super) fn test_image(workspace: &Workspace, archive: &Path) -> Result<Tally> {
     let mut tally = Tally::default();
     tally.run_item("size", || {
-        let size = fs::metadata(&archive).context("cannot read the size of the image")?.len();
+        let size = fs::metadata(archive).context("cannot read the size of the image")?.len();
         ensure!(size <= MAX_SIZE, "the image has {size} bytes, and its budget is {MAX_SIZE}; see CONTRIBUTING.md");
         Ok(format!("{size} bytes"))
     });

@@ -254,9 +254,10 @@ impl<'k> Installation<'k> {
     }
 }
 
-/// Returns the path of the image with the debug program.
+/// Returns the path of the image with the debug program, unless the part `image` names the release image.
 fn image_path() -> PathBuf {
-    let image = tracer_tests::mesh_tracer().with_file_name("../image/mesh-tracer-test.tar");
+    let image = tracer_harness::shell::read_path_variable("MESH_TRACER_TEST_IMAGE")
+        .unwrap_or_else(|| tracer_tests::mesh_tracer().with_file_name("../image/mesh-tracer-test.tar"));
     assert!(image.is_file(), "no {}: run this test with `cargo xtask cluster test`", image.display());
     image
 }
