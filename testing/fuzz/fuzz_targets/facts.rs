@@ -12,7 +12,7 @@ static FILE: LazyLock<PathBuf> =
 
 fuzz_target!(|bytes: &[u8]| {
     std::fs::write(&*FILE, bytes).expect("a temporary file");
-    let _ = read_facts(&[FILE.clone()], &IstioInstallation::default());
+    let _ = read_facts(std::slice::from_ref(&FILE), &IstioInstallation::default());
     let text = String::from_utf8_lossy(bytes);
     let metadata = serde_json::json!({"name": "istio-sidecar-injector", "namespace": "istio-system"});
     let object = serde_json::json!({"metadata": metadata, "data": {"config": text, "values": text}});

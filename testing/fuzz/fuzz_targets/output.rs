@@ -5,7 +5,7 @@
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::LazyLock;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Waker};
 
 use libfuzzer_sys::fuzz_target;
 use tracer_cli::command::observe::{ObserveOptions, observe};
@@ -37,7 +37,7 @@ fuzz_target!(|bytes: &[u8]| {
             // When `observe` reads a file, it never waits for a wake-up. It only yields from time to time, so polling
             // it in a loop is enough.
             let mut reading = pin!(observe(options, &mut out, std::future::pending()));
-            while let Poll::Pending = reading.as_mut().poll(&mut Context::from_waker(Waker::noop())) {}
+            while reading.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {}
         }
         assert_controls_no_terminal(&String::from_utf8(out).expect("text"));
     }
