@@ -79,6 +79,7 @@ pub(crate) fn measure_daemon(
         let times = server.pids.iter().map(|pid| read_cpu_time(*pid)).collect::<Result<Vec<_>>>()?;
         Ok(times.iter().map(Duration::as_secs_f64).sum())
     };
+    crate::environment::remove_daemon_files(folder)?;
     let server_before = server_time(server)?;
     let elapsed = shell::start_stopwatch();
     let daemon = Daemon::start(programs, folder, FactsSource::Kube(&server.kubeconfig), &["--pods", scope])?;

@@ -30,6 +30,17 @@ pub(crate) struct BenchEnvironment {
     pub(crate) no_facts: PathBuf,
 }
 
+/// Removes the journals and the inventory of an earlier daemon, which the next one would read.
+pub(crate) fn remove_daemon_files(folder: &Path) -> Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let name = entry?.file_name();
+        if name == Daemon::INVENTORY || name.to_string_lossy().starts_with(Daemon::JOURNAL) {
+            fs::remove_file(folder.join(name)).context("cannot remove a file of an earlier daemon")?;
+        }
+    }
+    Ok(())
+}
+
 impl BenchEnvironment {
     pub(crate) fn prepare(workspace: &Workspace, folder: &str) -> Result<Self> {
         Self::build(workspace, folder, Profile::Release)
@@ -64,12 +75,7 @@ impl BenchEnvironment {
 
     /// Starts the daemon in the folder `programs`, without the journal and the inventory of an earlier one.
     pub(crate) fn start_version(&self, programs: &Path, facts: &Path, extra_args: &[&str]) -> Result<Daemon> {
-        for entry in fs::read_dir(&self.folder)? {
-            let name = entry?.file_name();
-            if name == Daemon::INVENTORY || name.to_string_lossy().starts_with(Daemon::JOURNAL) {
-                fs::remove_file(self.folder.join(name)).context("cannot remove a file of an earlier daemon")?;
-            }
-        }
+        remove_daemon_files(&self.folder)?;
         let mut builder = DaemonBuilder::new(&programs.join("mesh-tracer"), FactsSource::File(facts));
         if programs != self.programs {
             builder = builder.deviate(Deviation::OlderProgram, "the benchmark compares with a released version");

@@ -23,9 +23,18 @@ const SINCE: &str = "--since=2026-11-24T00:00:00Z";
 const UNTIL: &str = "--until=2026-11-25T00:00:00Z";
 
 /// The commands that are compared besides the README's examples: the arguments, and the file on stdin.
-const COMMANDS: [(&[&str], Option<&str>); 12] = [
+const COMMANDS: [(&[&str], Option<&str>); 13] = [
     (&["--version"], None),
     (&["rbac"], None),
+    (
+        &[
+            "explain",
+            "--facts=testing/lab/meshes/demo/cluster.yaml",
+            "--from=shop/cart-0",
+            "--to=http://10.244.1.70:8080/",
+        ],
+        None,
+    ),
     (&["install", "--offline", "--platform=openshift"], None),
     (&["replay", TAPE], None),
     (&["replay", "-"], Some(TAPE)),

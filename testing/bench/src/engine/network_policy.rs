@@ -106,6 +106,7 @@ fn measure_explain(bench: &ExplainBench, programs: &Path) -> Result<[f64; 2]> {
 /// Returns the seconds until a daemon is ready, and its memory in megabytes.
 fn measure_daemon(programs: &Path, folder: &Path, kubeconfig: &Path) -> Result<[f64; 2]> {
     let elapsed = shell::start_stopwatch();
+    crate::environment::remove_daemon_files(folder)?;
     let daemon = Daemon::start(programs, folder, FactsSource::Kube(kubeconfig), &["--pods", "on-demand"])?;
     let start = elapsed();
     // The daemon returns freed memory to the kernel only a moment after the sync.

@@ -62,9 +62,11 @@ fn read_cpu_time(daemon: &Daemon) -> Duration {
 pub(crate) fn probe_until(daemon: &Daemon, ended: &Receiver<()>) -> Vec<Duration> {
     let mut durations = Vec::new();
     while ended.recv_timeout(PROBE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-        let mut stream = connect(KUBELET);
-        stream.write_all(b"GET /livez HTTP/1.1\r\nhost: n1\r\nconnection: close\r\n\r\n").unwrap();
         let before = read_cpu_time(daemon);
+        let mut stream = connect(KUBELET);
+        // Waiting behind idle connections takes no CPU time. The daemon closes those after 5 s.
+        stream.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
+        stream.write_all(b"GET /livez HTTP/1.1\r\nhost: n1\r\nconnection: close\r\n\r\n").unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).unwrap();
         durations.push(read_cpu_time(daemon).saturating_sub(before));
