@@ -217,7 +217,8 @@ fn the_first_line_describes_the_tape() {
         "{{\"mesh_tracer_tape\":5,\"recorded_by\":\"mesh-tracer {}\",\"kernel\":\"6.18.0\",\"node\":\"n1\",\"boot\":\
          \"2026-11-23T10:00:00.123456789Z\",\"started\":\"2026-11-23T11:00:00Z\",\"attached_ns\":3603000000000,\
          \"first_bytes\":false,\"istio_namespace\":\"mesh\",\"revisions\":[\"canary\"],\
-         \"verdict_deadline_ms\":2000,\"stall_deadline_ms\":5500,\"pods_of_all_nodes\":true,\
+         \"verdict_deadline_ms\":2000,\"stall_deadline_ms\":5500,\"stall_deadline_ns\":5500250000,\
+         \"pods_of_all_nodes\":true,\
          \"fold_ns\":1500000000}}",
         env!("CARGO_PKG_VERSION")
     );
