@@ -174,6 +174,8 @@ async fn the_queue_for_a_silent_collector_is_bounded_and_every_record_is_counted
     collector.next_batch();
     let status = wait_for_status(&export, |status| status.why.is_some() && status.lost > 0).await;
     assert!(status.why.unwrap().contains("no answer within 200ms"));
+    // The limit below is for the delivery. So first wait until at most one batch is left to encode.
+    wait_for_status(&export, |status| status.lost + status.waiting + 256 >= RECORDS).await;
     let counts = export.tasks.counts();
     tokio::time::timeout(Duration::from_secs(10), export.finish()).await.expect("finish must give up soon");
     let ExportStatus { sent, lost, waiting, .. } = counts.status();
