@@ -66,7 +66,11 @@ async fn every_answer_names_the_kinds_that_are_forbidden() {
         let caveat = caveats.iter().find(|caveat| caveat.starts_with(&words));
         assert!(caveat.is_some_and(|caveat| caveat.contains("add this rule to the role: ")), "{kind} in {caveats:#?}");
     }
-    assert!(!errors.contains("403"), "stderr repeats the answer: {errors}");
+    // Only the one kind that the answer lacks is on stderr.
+    let webhooks = "MutatingWebhookConfiguration";
+    let refusals: Vec<_> = errors.lines().filter(|line| line.contains("403")).collect();
+    assert!(matches!(refusals[..], [only] if only.contains(webhooks)), "{errors}");
+    assert!(!answer.to_string().contains(webhooks), "{answer}");
     assert_eq!(answer["to"]["pod_unknown"], "facts-not-synced", "{answer}");
     assert_eq!(answer["class"], "undetermined", "no verdict without facts: {answer}");
 }
