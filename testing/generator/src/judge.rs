@@ -121,7 +121,7 @@ pub fn grade_answer(call: &Call, truth: &Truth, answer: &Value) -> Grade {
     let true_reasons = find_ending(call, truth).map(|ending| ending.reasons).unwrap_or_default();
     let is_excused = outcomes.iter().any(|outcome| {
         let mistake =
-            Mistake { outcome, passes_waypoint: passes_waypoint(outcome), truth, true_reasons: &true_reasons };
+            Mismatch { outcome, passes_waypoint: passes_waypoint(outcome), truth, true_reasons: &true_reasons };
         codes.iter().any(|code| mistake.is_explained_by(code))
     });
     match (differences, codes.join(", ")) {
@@ -137,14 +137,14 @@ pub fn grade_answer(call: &Call, truth: &Truth, answer: &Value) -> Grade {
 }
 
 /// An outcome that differs from the truth.
-struct Mistake<'a> {
+struct Mismatch<'a> {
     outcome: &'a Value,
     passes_waypoint: bool,
     truth: &'a Truth,
     true_reasons: &'a [&'a str],
 }
 
-impl Mistake<'_> {
+impl Mismatch<'_> {
     /// Returns whether a gap with this code is about the decision in which the outcome is wrong. A gap about the whole
     /// answer, such as `version`, explains nothing.
     fn is_explained_by(&self, code: &str) -> bool {

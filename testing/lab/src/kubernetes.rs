@@ -7,7 +7,7 @@
 mod api;
 mod etcd;
 mod fault_proxy;
-mod shared;
+mod shared_server;
 mod simulated_fleet;
 mod synthetic_cluster;
 

@@ -66,8 +66,12 @@ const FORBIDDEN: [Forbidden; 3] = [
             "serde_json::from_reader",
             "serde_json::Deserializer",
         ],
-        // These modules pass objects to `ObjectKind::decode`, which cleans their strings.
-        except: &["crates/tracer-objects/src/file", "crates/tracer-kube/src/watch"],
+        // These modules pass objects to the guarded decoder in `object/decode`, which cleans their strings.
+        except: &[
+            "crates/tracer-objects/src/file",
+            "crates/tracer-objects/src/object/decode",
+            "crates/tracer-kube/src/watch",
+        ],
         why: "this JSON is untrusted, so use tracer_text::read_json",
     },
 ];
