@@ -80,9 +80,7 @@ impl Expansion<'_> {
     }
 
     fn expand_map(&mut self, template: &Value, fields: &Map<String, Value>) -> Result<Value> {
-        // Whether `Map` sorts its keys depends on the features of serde_json, but a seed must always give the same case.
-        let sorted: BTreeMap<&str, &Value> = fields.iter().map(|(key, value)| (&**key, value)).collect();
-        match sorted.keys().copied().collect::<Vec<_>>()[..] {
+        match fields.keys().map(String::as_str).collect::<Vec<_>>()[..] {
             [key] if key.ends_with('%') => {
                 let is_present = self.random.has_luck(key.trim_end_matches('%').parse()?);
                 self.expand(if is_present { &template[key] } else { &Value::Null })
@@ -142,7 +140,7 @@ impl Expansion<'_> {
             ref keys if keys.iter().any(|key| key.starts_with('$')) => bail!("no operator has the keys {keys:?}"),
             _ => {
                 let mut expanded = Map::new();
-                for (key, value) in sorted {
+                for (key, value) in fields {
                     let value = self.expand(value)?;
                     expanded.extend((!value.is_null()).then(|| (key.to_owned(), value)));
                 }

@@ -450,7 +450,8 @@ fn requests_the_records_then_the_calls_then_all_fixes() {
         ],
         "the newest first, because all are equally frequent"
     );
-    assert_eq!(requests[2], json!({"fix": [call()["call"], call()["call"], call()["call"]]}).to_string());
+    let fix_request: serde_json::Value = serde_json::from_str(&requests[2]).unwrap();
+    assert_eq!(fix_request, json!({"fix": [call()["call"], call()["call"], call()["call"]]}));
     let (first, rest) = text.split_once("\n2. REJECTED").unwrap();
     let (second, third) = rest.split_once("\n3. REJECTED").unwrap();
     let fix = "Lowers protection: port 80 will accept plaintext.\nAfter this patch: headless-fallback any-host, security mutual-tls\n\nkubectl patch one";
