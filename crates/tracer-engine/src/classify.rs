@@ -22,7 +22,7 @@ pub(crate) use calls::{client_bytes, to_accepting_pod};
 pub(crate) use gateway::{find_accepting_gateway, find_called_gateway, find_gateway};
 pub use predictor::FactsPredictor;
 pub use report::Classification;
-pub(crate) use report::{connect_outcome, find_assumption, traffic_between, unmatched_syn_record};
+pub(crate) use report::{connect_outcome, find_assumption, traffic_of_connection, unmatched_syn_record};
 pub(crate) use unpushed_mtls::{describe_unpushed, find_headless_mtls, find_plaintext_cause};
 
 use crate::evidence::{CollectContext, Evidence, EvidenceList, awaits_http_answer, collect};

@@ -302,7 +302,7 @@ pub enum Traffic {
     App,
     /// Probes of the kubelet, and health checks on port 15021.
     Probe,
-    /// Metrics: port 15090, or merged metrics on port 15020.
+    /// Metrics: port 15090, merged metrics on port 15020, or those of this tracer.
     Scrape,
     /// Connections that the mesh or this tracer needs, for example from a proxy's agent to istiod, or from the tracer
     /// to the API server.

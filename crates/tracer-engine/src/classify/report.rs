@@ -536,17 +536,22 @@ fn traffic_of_flow(flow: &FlowView<'_>, client: &Party, server: &Party) -> Traff
     if (has_proxy_uid || is_gateway) && server.ip.to_canonical() == CLOUD_METADATA {
         return Traffic::ControlPlane;
     }
-    // A connection from the node's address is not always a probe of the kubelet. The kubelet's socket would be on this
-    // node. If no client socket was seen, the node only forwarded the connection, for example from a NodePort.
-    let came_through_node = flow.root.client.is_none();
+    traffic_of_connection(client, server, flow.root.client.is_some())
+}
+
+/// Returns the purpose of a connection, given whether this node has seen the client's socket.
+pub(crate) fn traffic_of_connection(client: &Party, server: &Party, has_client_socket: bool) -> Traffic {
+    // The kubelet's socket is on this node. Without it, the node may have forwarded the connection, as from a NodePort.
+    // But that socket is traced only once the pod's address is known, and the tracer is probed before it has any facts.
+    let may_serve_users = server.port != HEALTH_PORT && !is_tracer(server);
     match traffic_between(client, server) {
-        Traffic::Probe if came_through_node && server.port != HEALTH_PORT => Traffic::App,
+        Traffic::Probe if !has_client_socket && may_serve_users => Traffic::App,
         traffic => traffic,
     }
 }
 
 /// Returns the purpose of a flow, judged by its client and server alone.
-pub(crate) fn traffic_between(client: &Party, server: &Party) -> Traffic {
+fn traffic_between(client: &Party, server: &Party) -> Traffic {
     match server.port {
         METRICS_PORT => return Traffic::Scrape,
         HEALTH_PORT => return Traffic::Probe,
@@ -556,7 +561,7 @@ pub(crate) fn traffic_between(client: &Party, server: &Party) -> Traffic {
     match (&client.identity, &server.identity) {
         // The kubelet probes a pod from the address of the pod's own node.
         (Attribution::Node(node), Attribution::Pod(pod)) if *node == pod.node => Traffic::Probe,
-        _ if server.port == AGENT_PORT => Traffic::Scrape,
+        _ if server.port == AGENT_PORT || is_tracer(server) => Traffic::Scrape,
         _ if is_tracer(client) && is_api_server(server) => Traffic::ControlPlane,
         _ => Traffic::App,
     }
@@ -572,8 +577,8 @@ fn is_istiod(server: &Party) -> bool {
     by_service || by_workload
 }
 
-fn is_tracer(client: &Party) -> bool {
-    let Attribution::Pod(pod) = &client.identity else { return false };
+fn is_tracer(party: &Party) -> bool {
+    let (Attribution::Pod(pod) | Attribution::Tombstone(pod)) = &party.identity else { return false };
     *pod.workload.kind == *"DaemonSet" && *pod.workload.name == *TRACER
 }
 

@@ -6,7 +6,7 @@ use super::finding::{Finding, Time};
 use super::gateway::{GatewayCall, Passage};
 use super::groups::Group;
 use super::sign::{Sighting, Sign, Unanswered, Vantage};
-use crate::classify::{find_assumption, traffic_between};
+use crate::classify::{find_assumption, traffic_of_connection};
 use crate::evidence::describe_body;
 use crate::flow::FlowTable;
 use crate::flow::SocketRole;
@@ -45,9 +45,7 @@ pub(super) fn failure_record(
     let client = party(client, client_owner, None);
     let service = case.limits.services.first().filter(|_| case.limits.services.len() == 1).cloned();
     let server = called_party(index, seen.server, index.address_owner(seen.server.ip, seen.at), service);
-    let traffic = match traffic_between(&client, &server) {
-        // A node also forwards the calls from a node port, but the kubelet's own socket would be on this node.
-        Traffic::Probe if seen.vantage != Vantage::Source => Traffic::App,
+    let traffic = match traffic_of_connection(&client, &server, seen.vantage == Vantage::Source) {
         Traffic::Probe | Traffic::ControlPlane => return None,
         traffic => traffic,
     };

@@ -6,6 +6,7 @@ mod changes;
 mod cut_answers;
 mod first;
 mod no_answer;
+mod purposes;
 mod replies;
 mod traps;
 

@@ -86,7 +86,8 @@ fn prometheus_counts_the_call(prometheus: SocketAddr, call: &Call, client: &str,
 fn the_query_of_the_readme_shows_each_class(prometheus: SocketAddr) {
     let result = wait_for_result(prometheus, &documented_block("README.md", "promql")).unwrap();
     let describe = |series: &Value| format!("{} {}", series["metric"]["class"], series["value"][1]);
-    // Prometheus has no sidecar, and connects to the API server and to the daemons.
+    assert!(result.iter().all(|series| series["metric"]["destination_workload"] != "mesh-tracer"), "{result:#?}");
+    // Prometheus has no sidecar, and connects to the API server.
     let (of_prometheus, calls): (Vec<_>, Vec<_>) =
         result.iter().partition(|series| series["metric"]["source_workload"] == "prometheus");
     assert!(of_prometheus.iter().all(|series| series["metric"]["class"] == "unmeshed"), "{result:#?}");
@@ -97,6 +98,7 @@ fn the_query_of_the_readme_shows_each_class(prometheus: SocketAddr) {
 
 fn why_explains_the_rejected_call(kubectl: &Kubectl<'_>, installation: &Installation<'_>) {
     let answer = kubectl.run_shell(&installation.why_command);
+    assert!(!answer.contains("mesh-tracer:9464"), "the daemon's own start is a problem:\n{answer}");
     for text in ["REJECTED  plaintext-to-strict (host-is-pod-ip)", "shop/cart-0 -> shop/web-0:8080", "To do: "] {
         assert!(answer.contains(text), "no {text:?} in:\n{answer}");
     }
