@@ -9,6 +9,7 @@ mod impact;
 mod injector;
 mod manifests;
 mod mismatches;
+mod lost_routes;
 mod once;
 mod recordings;
 mod unfollowed;

@@ -338,7 +338,7 @@ impl<'w, 'a> WaypointScope<'w, 'a> {
     /// Returns the objects that define routes for a Service, such as VirtualServices. They are in the order in which
     /// the waypoint tries them (`getVirtualServiceForWaypoint`). Only objects in the namespace of the waypoint or of
     /// the Service count. The client's namespace does not matter.
-    fn find_routes(&self, service: &RegistryService) -> Vec<&'a HostRoutes> {
+    pub(crate) fn find_routes(&self, service: &RegistryService) -> Vec<&'a HostRoutes> {
         let mut found = routes::find_matching_routes(&self.proxy, EgressScope { listener: None }, &service.hostname);
         found.retain(|routes| [&self.key.namespace, &service.key.namespace].contains(&&routes.key.namespace));
         found

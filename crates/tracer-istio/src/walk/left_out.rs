@@ -4,7 +4,7 @@
 use super::context::{
     ArrivalDecision, CallContext, ChosenCluster, HopEndpoint, SourceCapture, SourceDecisions, SourcePath,
 };
-use super::outcome::{Caveat, ClientBytes};
+use super::outcome::{Caveat, ClientBytes, MaybeKnown};
 use crate::gap::GapKind;
 use crate::mesh::destination_rule::MergedDestinationRule;
 use crate::mesh::facts::{
@@ -20,6 +20,7 @@ use crate::mesh::registry::{RegistryService, ServiceRegistry};
 use crate::mesh::waypoint::WaypointScope;
 use crate::mesh::xds::client_tls::HopEncryption;
 use crate::mesh::xds::inbound::DeclaringObject;
+use crate::mesh::xds::routes::find_matching_routes;
 use crate::mesh::{authorization, request_authentication};
 use rustc_hash::FxHashSet as HashSet;
 
@@ -65,7 +66,7 @@ pub(super) fn add_caveats<'a, T>(
     });
 }
 
-/// Adds the caveats for the policies of a waypoint.
+/// Adds the caveats for the policies of a waypoint, and for the routes that it may have.
 pub(super) fn add_waypoint_caveats<'a, T>(
     context: &CallContext<'a>,
     path: &mut SourcePath<'a, T>,
@@ -73,6 +74,7 @@ pub(super) fn add_waypoint_caveats<'a, T>(
     service: Option<&'a RegistryService>,
 ) {
     collect(context, path, |parts| {
+        parts.add_lost_routes(|_| service.map(|service| scope.find_routes(service)));
         for namespace in scope.policy_namespaces(service) {
             let policies = context.index.authorization_policies(namespace).iter().filter(|policy| !policy.dry_run);
             let policies = policies.map(|policy| (Kind::AuthorizationPolicy, &policy.key, &policy.targets));
@@ -210,6 +212,7 @@ impl<'a> LeftOutParts<'_, 'a> {
             self.add_destination_rules(cluster);
             self.add_ignored_routes(cluster.service);
         }
+        self.add_lost_routes(Self::find_sidecar_routes);
         // Without a cluster, kube-proxy or ztunnel chooses the endpoint.
         match (context.forwarded_port(), context.destination) {
             _ if decisions.cluster.is_some() => {}
@@ -399,6 +402,45 @@ impl<'a> LeftOutParts<'_, 'a> {
             self.add_values(kind, key, |_| true);
             self.add_fields(kind, key, |field| is_relevant(&field.path));
         }
+    }
+
+    /// Adds the whole routes that the VirtualServices of the called host may have lost, as by a misspelt list or a
+    /// missing dash. Without its routes, such an object is not on the path.
+    fn add_lost_routes(&mut self, find_candidates: impl FnOnce(&Self) -> Option<Vec<&'a HostRoutes>>) {
+        if !self.context.index.has_left_out_kind(Kind::VirtualService) {
+            return;
+        }
+        let is_http = self.decisions.took_http_chain;
+        let may_be_route = |path: &str| {
+            let list = path.strip_prefix("spec.").filter(|rest| !rest.contains('.'));
+            list.and_then(|list| list.split('[').next()).is_some_and(|list| match list {
+                "http" => is_http,
+                "tcp" | "tls" => !is_http,
+                _ => true,
+            })
+        };
+        let index = self.context.index;
+        for routes in find_candidates(self).into_iter().flatten().filter(|routes| !routes.is_gateway_api()) {
+            for key in std::iter::once(&routes.key).chain(index.delegates_of(&routes.key)) {
+                self.add(Kind::VirtualService, key, may_be_route);
+            }
+        }
+    }
+
+    /// Returns the routes that the client's sidecar imports for the called Service, or for the request's Host.
+    fn find_sidecar_routes(&self) -> Option<Vec<&'a HostRoutes>> {
+        let (context, decisions) = (self.context, self.decisions);
+        let scope = self.scope_of(context.source.filter(|_| decisions.capture == SourceCapture::Sidecar)?);
+        let egress = scope.egress_listener_for(context.to.port)?;
+        // After a route, the cluster is that of the route's destination.
+        let unrouted = decisions.cluster.as_ref().filter(|_| decisions.routes.is_none()).map(|cluster| cluster.service);
+        let service = unrouted.or(context.destination.kubernetes_service());
+        let host = match (service, self.sends) {
+            (Some(service), _) => service.hostname.as_str(),
+            (None, ClientBytes::Http { host: MaybeKnown::Known(Some(host)), .. }) => host.split(':').next()?,
+            _ => return None,
+        };
+        Some(find_matching_routes(&scope, egress, host))
     }
 
     /// Adds a note for each route of the Gateway API that is ignored because its rules are not valid. Only the routes

@@ -259,12 +259,22 @@ impl SourceObject {
     /// only the fields of the objects on that path.
     fn can_hide(&self, field: &str) -> bool {
         let lacks = |name: &str| self.value["spec"][name].is_null() && !field.contains('[');
+        // The decoder skips a list or an item of the wrong type, as when a dash is missing.
+        let list =
+            field.strip_prefix("spec.").filter(|rest| !rest.contains('.')).and_then(|rest| rest.split('[').next());
+        let skips = |lists: &[&str]| list.is_some_and(|list| lists.contains(&list));
         let lacks_target = match self.kind() {
             _ if !self.group().ends_with("istio.io") && !self.group().ends_with("networking.k8s.io") => return false,
             "DestinationRule" => lacks("host"),
-            "ServiceEntry" | "VirtualService" => lacks("hosts"),
+            "ServiceEntry" => lacks("hosts") || skips(&["addresses", "ports"]),
+            // The simulation finds the lost routes of sidecars and waypoints by their host, but not those of gateways.
+            "VirtualService" if !self.value["spec"]["gateways"].is_null() => {
+                let routes = ["http", "tcp", "tls"];
+                lacks("hosts") || routes.into_iter().all(lacks) || skips(&routes) || skips(&["gateways"])
+            }
+            "VirtualService" => lacks("hosts"),
             "NetworkPolicy" => lacks("policyTypes"),
-            kind => kind.ends_with("Route") && lacks("parentRefs"),
+            kind => kind.ends_with("Route") && (lacks("parentRefs") || skips(&["hostnames"])),
         };
         lacks_target
             || field

@@ -7,6 +7,9 @@ use tracer_istio::mesh::facts::Delta;
 use tracer_objects::{FactsRemark, FactsReport, Mistake};
 use tracing::warn;
 
+/// The schema and the decoder describe a wrong type alike up to these words.
+const WRONG_TYPE: &str = " has the wrong type";
+
 /// The flaws of the facts that no answer has shown yet.
 ///
 /// They are printed when this value is dropped, so a command that fails reports them too. An unreadable object is
@@ -15,6 +18,8 @@ use tracing::warn;
 pub struct FactsWarnings {
     /// The position and the text of each warning, by the words that it shares with the gap for the same flaw.
     pending: BTreeMap<String, (usize, String)>,
+    /// The mistakes in files, by the words with which the simulation reports them. It knows neither line nor correction.
+    mistakes: BTreeMap<String, Mistake>,
 }
 
 impl FactsWarnings {
@@ -24,8 +29,14 @@ impl FactsWarnings {
         for remark in &report.remarks {
             match remark {
                 FactsRemark::NoPorts(_) | FactsRemark::NoIp(_) => remarks.push(remark.clone()),
-                FactsRemark::Mistake(Mistake { place, line, object, why, .. }) => {
-                    self.add(format!("{place}:{line}: {object}: {why}"), remark.to_string());
+                FactsRemark::Mistake(mistake @ Mistake { object, field, why, .. }) => {
+                    self.add(locate_flaw(mistake), remark.to_string());
+                    let words = if why.contains(WRONG_TYPE) {
+                        format!("{object}: {field}{WRONG_TYPE}")
+                    } else {
+                        format!("{object} sets {field}, which this version does not know")
+                    };
+                    self.mistakes.insert(words, mistake.clone());
                 }
                 _ => self.add(remark.to_string(), remark.to_string()),
             }
@@ -42,20 +53,26 @@ impl FactsWarnings {
         for unread in deltas.iter().filter_map(Delta::unread) {
             for value in &unread.values {
                 let flaw = format!("{}: {value}", unread.object);
-                let text = format!("facts: {flaw}; the rest of the object is used");
-                self.add(flaw, text);
+                if find_start(&self.mistakes, &flaw).is_none() {
+                    let text = format!("facts: {flaw}; the rest of the object is used");
+                    self.add(flaw, text);
+                }
             }
         }
     }
 
-    /// Removes the warnings that would repeat these gaps of an answer.
+    /// Removes the warnings that would repeat these gaps of an answer, or leaves only what the gap lacks.
     pub fn remove_shown<'g>(&mut self, gaps: impl IntoIterator<Item = &'g Gap>) {
         for Gap { says, .. } in gaps {
             // A gap begins with the flaw, or has it after a label such as `not considered: `.
             for text in says.split_once(": ").map(|(_, rest)| rest).into_iter().chain([says.as_str()]) {
-                let nearest = self.pending.range::<str, _>((Bound::Unbounded, Bound::Included(text))).next_back();
-                if let Some(flaw) = nearest.map(|(flaw, _)| flaw).filter(|flaw| text.starts_with(*flaw)).cloned() {
+                if let Some(flaw) = find_start(&self.pending, text).map(|(flaw, _)| flaw.clone()) {
                     self.pending.remove(&flaw);
+                }
+                if let Some((_, mistake @ Mistake { place, line, object, fix, .. })) = find_start(&self.mistakes, text)
+                    && let Some((_, warning)) = self.pending.get_mut(&locate_flaw(mistake))
+                {
+                    *warning = format!("{place}:{line}: to close the gap of {object}, {fix}");
                 }
             }
         }
@@ -65,6 +82,16 @@ impl FactsWarnings {
         let position = self.pending.len();
         self.pending.entry(flaw).or_insert((position, text));
     }
+}
+
+fn locate_flaw(Mistake { place, line, object, why, .. }: &Mistake) -> String {
+    format!("{place}:{line}: {object}: {why}")
+}
+
+/// Returns the entry with whose key `text` begins.
+fn find_start<'m, T>(entries: &'m BTreeMap<String, T>, text: &str) -> Option<(&'m String, &'m T)> {
+    let nearest = entries.range::<str, _>((Bound::Unbounded, Bound::Included(text))).next_back();
+    nearest.filter(|(key, _)| text.starts_with(*key))
 }
 
 impl Drop for FactsWarnings {

@@ -38,6 +38,8 @@ fn every_command_reports_a_flaw_of_the_facts_in_one_place() {
         (misspelt_kind(), "shop/odd"),
         (service("web", "10.96.0.9"), "with different contents"),
         (istio("DestinationRule", "odd, uid: a", "{host: web, trafficPolicy: {tls: {mode: FUTURE}}}"), "FUTURE"),
+        (istio("DestinationRule", "odd", "{host: web, trafficPolicy: {tls: DISABLE}}"), "has the wrong type"),
+        (istio("VirtualService", "odd", "{hosts: [web], http: {route: []}}"), "has the wrong type"),
         (service("odd, uid: a", "no-address").replace("app: odd, uid: a", "app: odd"), "no-address"),
     ];
     for (flaw, text) in flaws {
@@ -65,6 +67,13 @@ fn a_flaw_is_a_gap_if_it_bears_on_the_answer_and_otherwise_a_warning() {
         let printed = explain(&(shop() + &istio("DestinationRule", "odd, uid: a", &spec)), "");
         assert_eq!(count_mentions(&printed, "FUTURE"), expected, "{host}");
     }
+}
+
+#[test]
+fn a_warning_adds_only_the_line_and_the_correction_to_a_gap() {
+    let printed = ask(&(istio("VirtualService", "odd", "{hosts: [web], htp: []}") + &shop()), COMMANDS[0]);
+    assert_eq!(count_mentions(&printed, "spec.htp"), [1, 0], "{}", printed.out);
+    assert_eq!(printed.errors, "warning: facts.yaml:5: to close the gap of VirtualService shop/odd, write http\n");
 }
 
 #[test]
