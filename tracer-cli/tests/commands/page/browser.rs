@@ -154,6 +154,23 @@ fn lists_what_still_fails_first_and_shows_whole_ports() {
 
 #[test]
 #[ignore = "full: 5 s, in a real Chromium"]
+fn shows_the_whole_name_of_a_target_without_a_known_port() {
+    let _lock = lock();
+    let (mut lookup, mut inbound) = (flow_rejected_by_proxy(), flow_rejected_by_proxy());
+    (lookup["id"], lookup["lookup"]) = (json!("n1-1-1"), json!({"name": "db.example.com", "result": "nxdomain"}));
+    (inbound["id"], inbound["reporter"]) = (json!("n1-1-2"), json!("destination"));
+    let server = &mut inbound["server"];
+    (server["namespace"], server["pod"], server["port"]) = (json!("data"), json!("db-0"), json!(15006));
+    let daemon = FakeDaemon::start(format!("{lookup}\n{inbound}\n"), explanation());
+    let page = PageProcess::open(&daemon);
+    let mut tab = open_tab(&page, "#view=flows");
+    tab.until("document.querySelectorAll('.row').length === 2");
+    let targets = tab.eval("[...document.querySelectorAll('.row .to')].map((cell) => cell.textContent).sort()");
+    assert_eq!(targets, json!(["data/db-0:?", "dns/db.example.com"]));
+}
+
+#[test]
+#[ignore = "full: 5 s, in a real Chromium"]
 fn shows_the_counts_of_a_pod_only_in_its_views_and_keeps_its_problem_failing() {
     use crate::why::flow_records::{Flow, REJECTED, ROUTED, journal, record};
     let _lock = lock();
@@ -177,16 +194,17 @@ fn shows_the_counts_of_a_pod_only_in_its_views_and_keeps_its_problem_failing() {
 #[ignore = "full: 5 s, in a real Chromium"]
 fn opens_on_the_problems_and_counts_them_alike_in_all_views() {
     let _lock = lock();
-    let open = |scenario: &str| {
+    let open = |scenario: &str, state: &str| {
         let folder = format!("{}/../testing/data/failures/two-nodes/{scenario}", env!("CARGO_MANIFEST_DIR"));
         let tapes = ["client", "server"].map(|side| format!("{folder}/{side}-node.tape"));
         let page =
             PageProcess::spawn(Command::new(env!("CARGO_BIN_EXE_mesh-tracer")).args(["page", "--tape"]).args(tapes));
         let mut tab = open_tab(&page, "");
-        tab.until("document.getElementById('state').textContent === 'connected'");
+        tab.until(&format!("document.getElementById('state').textContent.startsWith('{state}')"));
         (page, tab)
     };
-    let (_page, mut tab) = open("bound-to-localhost");
+    // The daemons of these tapes did not read DNS.
+    let (_page, mut tab) = open("bound-to-localhost", "gap (dns-lookups)");
     tab.until("document.querySelector('#view-why:not([hidden]) strong')?.textContent.startsWith('1 problem: 10 failed requests')");
     assert!(count_text(&mut tab).ends_with("; 1 problem: 10 failed requests"), "{}", count_text(&mut tab));
     assert_eq!(tab.eval("document.querySelector('#classes [name=rejected] b').textContent"), "10");
@@ -195,7 +213,7 @@ fn opens_on_the_problems_and_counts_them_alike_in_all_views() {
     tab.until("document.querySelector('#view-graph tbody tr')?.lastChild.textContent === '10'");
     assert_eq!(tab.errors(), [""; 0]);
 
-    let (_page, mut tab) = open("control");
+    let (_page, mut tab) = open("control", "connected");
     assert_eq!(tab.eval("document.getElementById('view-flows').hidden"), false);
     tab.press("2");
     tab.until("document.querySelector('#view-why strong')?.textContent.startsWith('No problems in 3 flows')");

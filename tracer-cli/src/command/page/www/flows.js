@@ -188,7 +188,8 @@ function summarize(record, line) {
   // If a DNS server does not answer, all names fail alike.
   const destination = lookup && record.outcome !== "timed-out" ? target : workload;
   const caller = client.namespace && client.workload ? `${client.namespace}/${client.workload}` : source;
-  const at = Date.parse(time);
+  const [at, payload] = [Date.parse(time), describePayload(record.first_bytes)];
+  const route = `${caller} ${lookup ? target : destination} ${gateway?.host ?? ""}`;
   return {
     id, time, class: name, reason, cause, causes, symptom, security, traffic, reporter, source, target, why, from, to, line,
     isFailure, response,
@@ -213,14 +214,13 @@ function summarize(record, line) {
     // belong in one group, because one fix repairs them all.
     destination,
     // The fields by which `state.js` compares a failed call with later ones.
-    at, caller,
+    at, caller, route, payload,
     since: record.repeated ? Date.parse(record.repeated.since) : at,
-    route: `${caller} ${lookup ? target : destination} ${gateway?.host ?? ""}`,
+    call: JSON.stringify([route, reporter, payload, target, client.ip]),
     // A success at a gateway says nothing about a request that may differ in its path.
     // If the gateway ends TLS, a flow shows only that the handshake works.
     dependsOnRequest: gateway?.depends_on_request === true
       || (gateway?.unreadable === true && !["gateway-handshake-failed", "gateway-not-listening"].includes(reason)),
-    payload: describePayload(record.first_bytes),
     isConnecting: record.outcome === "still-connecting",
     hasWorked: name !== "rejected" && name !== "undetermined" && !symptom && !record.repeated?.various.length
       && (record.basis === "observed" || record.bytes_received > 0) && !(gateway?.status >= 400)

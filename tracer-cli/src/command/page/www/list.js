@@ -138,8 +138,9 @@ function fillRow(row, flow) {
     what.firstChild.lastChild.textContent = flow.class.toUpperCase();
   }
   from.textContent = flow.source;
-  to.firstChild.textContent = flow.target.slice(0, -flow.port.length - 1);
-  to.lastChild.textContent = `:${flow.port}`;
+  const nameEnd = flow.isLookup ? flow.target.length : flow.target.lastIndexOf(":");
+  to.firstChild.textContent = flow.target.slice(0, nameEnd);
+  to.lastChild.textContent = flow.target.slice(nameEnd);
   const details = flow.response === "" ? flow.why : `${flow.response} ${flow.why}`;
   why.textContent = flow.count > 1 ? `${details} x${flow.count}` : details;
   security.textContent = flow.security === "unknown" ? "" : flow.security;

@@ -11,6 +11,7 @@ import { BY_CONFIGURATION, BY_REQUEST, OF_DEPARTED_POD } from "./reasons.js";
  * @property {?object} symptom
  * @property {string} reporter
  * @property {string} route
+ * @property {string} call
  * @property {string} target
  * @property {string} payload
  * @property {string[]} ips
@@ -51,12 +52,21 @@ export function hasProblem(flow) {
 export function indexSuccesses(failed, allFlows) {
   /** @type {Successes} */
   const routes = new Map(failed.map((flow) => [flow.route, new Map()]));
-  const failedIds = new Set(allFlows.filter((flow) => flow.isFailure).map((flow) => flow.id));
+  const failedIds = new Set();
+  /** @type {Map<string, Flow[]>} */
+  const alike = new Map();
   for (const flow of allFlows) {
-    const calls = routes.get(flow.route);
-    if (calls === undefined || !flow.hasWorked || failedIds.has(flow.id)) continue;
-    const forms = flow.reporter === "source" ? ["", "source ", `source ${flow.payload}`] : [""];
-    for (const form of new Set(forms)) append(calls, JSON.stringify([form, flow.target, flow.ips[0]]), flow.at);
+    if (flow.isFailure) failedIds.add(flow.id);
+    else if (flow.hasWorked) append(alike, flow.call, flow);
+  }
+  for (const flows of alike.values()) {
+    const [{ route, reporter, payload, target, ips }] = flows;
+    const calls = routes.get(route);
+    if (calls === undefined) continue;
+    for (const form of new Set(reporter === "source" ? ["", "source ", `source ${payload}`] : [""])) {
+      const key = JSON.stringify([form, target, ips[0]]);
+      for (const flow of flows) if (!failedIds.has(flow.id)) append(calls, key, flow.at);
+    }
   }
   for (const calls of routes.values()) {
     // The first success of each pair of pods is also listed without the client, and without both pods.
