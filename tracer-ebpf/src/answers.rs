@@ -142,7 +142,7 @@ impl Payload<'_> {
 
     /// Emits an answer with `length` bytes from the position `at`, or with the first `MAX_FIRST_BYTES` of them.
     #[inline(always)]
-    pub fn emit(&mut self, body: AnswerBody, at: u32, length: u32) {
+    pub fn emit(&mut self, body: &AnswerBody, at: u32, length: u32) {
         if !budget::admit(self.socket, if body.status == 0 { shed::UNREAD } else { shed::ERROR_ANSWERS }) {
             return;
         }
@@ -157,13 +157,13 @@ impl Payload<'_> {
     }
 
     #[inline(always)]
-    fn emit_sized<const N: usize>(&self, body: AnswerBody, bytes: PayloadSpan) {
+    fn emit_sized<const N: usize>(&self, body: &AnswerBody, bytes: PayloadSpan) {
         let context = EventContext { at: ring::now(), cookie: self.socket.cookie, socket: &self.socket.info };
         context.emit_with::<AnswerRecord<N>>(kind::ANSWER, |record| {
             // SAFETY: `record` points at a reserved record of this very type; `copy` writes at most N bytes.
             unsafe {
                 context.write_header(&raw mut (*record).event.header, kind::ANSWER);
-                (&raw mut (*record).event.body).write(body);
+                (&raw mut (*record).event.body).copy_from_nonoverlapping(body, 1);
                 let length = bytes.copy::<N>(&self.ctx, (&raw mut (*record).bytes).cast());
                 (*record).event.body.length = length.unwrap_or(0);
                 length.is_some() || bytes.length == 0

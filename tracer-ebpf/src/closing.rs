@@ -154,6 +154,7 @@ pub extern "C" fn report_late(socket: *mut TrackedSocket) -> u32 {
     if socket.is_opening() {
         let is_there = has_cookie_at(socket.address, socket.cookie);
         let (error, _) = if is_there { read_connect_error(socket.address) } else { (0, false) };
+        let error = if error == 0 { socket.connect_error.into() } else { error };
         let is_reset = socket.reset_received != 0;
         // Only the SYN's packet shows its sequence number and the source port.
         if (is_reset || error != 0) && socket.next_sequence[SENT as usize] != 0 {

@@ -220,7 +220,7 @@ fn read_status_line(payload: &mut Payload<'_>, at: u32) -> u8 {
         waits::note_answer(payload.socket, waited);
     } else if payload.emits_answers() {
         let (body, length) = (AnswerBody { status, ..payload.describe(waited) }, payload.segment.length - at);
-        payload.emit(body, at, length);
+        payload.emit(&body, at, length);
     }
     let has_body = payload.emits_answers() && !matches!(status, 204 | 304 | 400..);
     let socket = &mut *payload.socket;

@@ -3,8 +3,12 @@
 //! The daemon follows HPACK's dynamic table. So it gets every header block of the server that can change this table or
 //! show an error, in pieces if the block spans segments.
 
+use core::mem::MaybeUninit;
+
+use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::Array;
+use aya_ebpf::programs::SkBuffContext;
 use tracer_common::MAX_FIRST_BYTES;
 use tracer_common::dialogue::frame::{
     CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, PUSH_PROMISE, REST, RST_STREAM, SETTINGS,
@@ -12,8 +16,10 @@ use tracer_common::dialogue::frame::{
 };
 use tracer_common::dialogue::{AnswerBody, UNKNOWN_TICKS, answer_state};
 
-use crate::answers::{DONE, MORE, Payload, SHORT_ANSWER, Step, excess, open_requests, ticks_since};
-use crate::waits;
+use crate::answers::{Payload, SHORT_ANSWER, Step, excess, open_requests, ticks_since};
+use crate::live_sockets::{TrackedSocket, argument};
+use crate::packet::PayloadSpan;
+use crate::{ring, waits};
 
 const PREFACE_LENGTH: u32 = 24;
 const FRAME_HEADER: u32 = 9;
@@ -173,44 +179,109 @@ struct NextFrame;
 impl Step for NextFrame {
     #[inline(always)]
     fn take(payload: &mut Payload<'_>) -> bool {
+        let mut piece = MaybeUninit::<FramePiece>::uninit();
+        // SAFETY: the piece consists of integers, which are cleared first.
+        let piece = unsafe {
+            ring::clear_words(piece.as_mut_ptr(), 0);
+            piece.assume_init_mut()
+        };
+        piece.segment = payload.segment;
+        let found = read_http2(payload.ctx.skb.skb, payload.socket, piece, payload.direction, payload.now);
+        if found == PIECE {
+            emit_http2(payload.ctx.skb.skb, payload.socket, piece);
+        } else if found == GIVEN_UP {
+            give_up_stream(payload.socket, piece.body.waited);
+        }
         // Without bytes left, a further step would only cost a call.
-        read_next(payload) || position(payload) >= payload.segment.length as i32 && payload.socket.reader.unsent == 0
+        found == NOTHING || position(payload) >= payload.segment.length as i32 && payload.socket.reader.unsent == 0
     }
 }
 
-/// Reads one frame header, or emits one more piece of a frame.
+/// The part of a frame that the daemon needs. It begins `start` bytes into the segment.
+#[repr(C, align(8))]
+struct FramePiece {
+    segment: PayloadSpan,
+    start: u32,
+    body: AnswerBody,
+}
+
+/// The results of `read_next`.
+const NOTHING: u32 = 0;
+const FRAME: u32 = 1;
+const PIECE: u32 = 2;
+/// The client has cancelled a stream that waited. Of the piece, only `body.waited` is set.
+const GIVEN_UP: u32 = 3;
+
+/// This function and the next two are global, so that the verifier checks them once and outside of the loop
+/// (`docs/kernel.md#later-packets`). As one function, they would need too much of the stack.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn read_http2(
+    packet: *mut __sk_buff,
+    socket: *mut TrackedSocket,
+    piece: *mut FramePiece,
+    direction: u32,
+    now: u32,
+) -> u32 {
+    let (Some(socket), Some(piece)) = (argument(socket), argument(piece)) else { return NOTHING };
+    let (ctx, segment) = (SkBuffContext::new(packet), piece.segment);
+    read_next(&mut Payload { ctx, socket, segment, direction, now, begins_turn: false }, piece)
+}
+
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn emit_http2(packet: *mut __sk_buff, socket: *mut TrackedSocket, piece: *mut FramePiece) -> u32 {
+    let (Some(socket), Some(piece)) = (argument(socket), argument(piece)) else { return 0 };
+    let (ctx, segment, direction) = (SkBuffContext::new(packet), piece.segment, piece.body.direction);
+    let mut payload = Payload { ctx, socket, segment, direction, now: 0, begins_turn: false };
+    emit_piece(&mut payload, &mut piece.body, piece.start);
+    1
+}
+
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn give_up_stream(socket: *mut TrackedSocket, waited: u32) -> u32 {
+    let Some(socket) = argument(socket) else { return 0 };
+    waits::note_give_up(socket, 1, waited);
+    1
+}
+
+/// Reads one frame header, or finds one more piece of a frame.
 #[inline(always)]
-fn read_next(payload: &mut Payload<'_>) -> bool {
+fn read_next(payload: &mut Payload<'_>, piece: &mut FramePiece) -> u32 {
     let (at, length) = (position(payload) as u32, payload.segment.length);
     let (is_from_client, unsent) = (payload.is_from_client(), payload.socket.reader.unsent);
-    let (start, body) = if !is_from_client && unsent != 0 {
+    (piece.start, piece.body) = if !is_from_client && unsent != 0 {
         let start = at.wrapping_sub(unsent);
         if start >= length {
-            return DONE;
+            return NOTHING;
         }
         (start, AnswerBody { frame_kind: REST, frame_left: unsent, ..payload.describe(UNKNOWN_TICKS) })
     } else {
         let start = at.wrapping_add(FRAME_HEADER);
         if start > length {
-            return DONE;
+            return NOTHING;
         }
-        let Some(frame) = read_frame(payload, at) else { return DONE };
+        let Some(frame) = read_frame(payload, at) else { return NOTHING };
         let index = index(payload);
         payload.socket.reader.has_lost_frames[index] = 0;
         payload.socket.reader.next_frame[index] = payload.segment.sequence.wrapping_add(start + frame.length);
-        if is_from_client {
+        if is_from_client && frame.kind == RST_STREAM {
+            let Some(waited) = note_cancel(payload, frame.stream) else { return FRAME };
+            piece.body.waited = waited;
+            return GIVEN_UP;
+        } else if is_from_client {
             note_client_frame(payload, frame);
-            return MORE;
+            return FRAME;
         }
-        let Some(body) = note_server_frame(payload, frame, start) else { return MORE };
+        let Some(body) = note_server_frame(payload, frame, start) else { return FRAME };
         (start, body)
     };
-    emit_piece(payload, body, start);
-    MORE
+    PIECE
 }
 
 #[inline(always)]
-fn emit_piece(payload: &mut Payload<'_>, body: AnswerBody, start: u32) {
+fn emit_piece(payload: &mut Payload<'_>, body: &mut AnswerBody, start: u32) {
     let available = payload.segment.length - start;
     let piece = body.frame_left.min(available).min(MAX_FIRST_BYTES as u32);
     // The body of an error is in a later frame.
@@ -219,7 +290,8 @@ fn emit_piece(payload: &mut Payload<'_>, body: AnswerBody, start: u32) {
     let length = if may_have_body { available.min(SHORT_ANSWER as u32).max(piece) } else { piece };
     let serial = payload.socket.reader.serial;
     (payload.socket.reader.unsent, payload.socket.reader.serial) = (body.frame_left - piece, serial.wrapping_add(1));
-    payload.emit(AnswerBody { serial, ..body }, start, length);
+    body.serial = serial;
+    payload.emit(body, start, length);
 }
 
 /// Reads a frame header. If the frames' boundaries were lost, only a header that fits the connection well counts.
@@ -254,13 +326,10 @@ fn read_frame(payload: &Payload<'_>, at: u32) -> Option<Frame> {
 fn note_client_frame(payload: &mut Payload<'_>, frame: Frame) {
     let is_new = frame.kind == HEADERS && frame.stream > payload.socket.reader.last_stream;
     let is_complete = frame.kind <= HEADERS && frame.flags & END_STREAM != 0;
-    if !is_new && !is_complete && frame.kind != RST_STREAM {
+    if !is_new && !is_complete {
         return;
     }
     let Some(mut stream) = Stream::find(payload, frame.stream) else { return };
-    if frame.kind == RST_STREAM {
-        return note_cancel(payload, &stream, frame.stream);
-    }
     let socket = &mut *payload.socket;
     if is_new {
         socket.reader.last_stream = frame.stream;
@@ -284,10 +353,12 @@ fn note_client_frame(payload: &mut Payload<'_>, frame: Frame) {
     }
 }
 
+/// Returns for how long the stream has waited, if it has.
 #[inline(always)]
-fn note_cancel(payload: &mut Payload<'_>, stream: &Stream, number: u32) {
+fn note_cancel(payload: &mut Payload<'_>, number: u32) -> Option<u32> {
+    let stream = Stream::find(payload, number)?;
     if stream.has_ended(payload, number) {
-        return;
+        return None;
     }
     stream.end(payload, number);
     let socket = &mut *payload.socket;
@@ -297,8 +368,9 @@ fn note_cancel(payload: &mut Payload<'_>, stream: &Stream, number: u32) {
     if stream.is_waiting() {
         let (asked, begun) = (&mut socket.reader.asked[stream.epoch()], socket.reader.begun[stream.epoch()]);
         *asked = asked.wrapping_sub(excess(*asked, begun).min(1));
-        waits::note_give_up(socket, 1, stream.age(payload.now));
+        return Some(stream.age(payload.now));
     }
+    None
 }
 
 /// Returns the event for the frame, if the daemon needs it. `start` is the position after its header.

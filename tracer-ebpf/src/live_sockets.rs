@@ -100,7 +100,9 @@ pub struct TrackedSocket {
     /// `DEFERRED` and the bits of `close_flags`, if the event of the close is still to come.
     pub close_flags: u32,
     /// 1 if the probes have seen the handshake at the other socket too.
-    pub has_local_peer: u32,
+    pub has_local_peer: u16,
+    /// The errno that the kernel has reported to the application during the connect, or 0.
+    pub connect_error: u16,
 }
 
 /// A bit of `TrackedSocket::close_flags`.
@@ -192,11 +194,11 @@ static BLANK_SOCKET: Array<TrackedSocket> = Array::with_max_entries(1, 0);
 #[map]
 static SPARE_SOCKET: PerCpuArray<TrackedSocket> = PerCpuArray::with_max_entries(1, 0);
 
-/// Returns the entry that a global function has got as an argument.
+/// Returns the value that a global function has got by a pointer.
 #[inline(always)]
-pub fn argument(socket: *mut TrackedSocket) -> Option<&'static mut TrackedSocket> {
+pub fn argument<T>(pointer: *mut T) -> Option<&'static mut T> {
     // SAFETY: the verifier has checked that the pointer is null or valid.
-    unsafe { socket.as_mut() }
+    unsafe { pointer.as_mut() }
 }
 
 /// Where the entry of a socket comes from at a state change.

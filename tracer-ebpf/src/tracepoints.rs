@@ -118,6 +118,20 @@ fn track_connecting(socket: &mut TrackedSocket) {
     budget::charge_connection(socket, at);
 }
 
+/// Keeps the error of a failed connect for `closing::report_late`. The application fetches it long before a scan.
+#[btf_tracepoint(function = "inet_sk_error_report")]
+pub fn inet_sk_error_report(ctx: BtfTracePointContext) -> i32 {
+    if let Some(sk) = Sock::new(ctx.arg(0))
+        && let error @ 1.. = sk.error()
+        && !is_idle()
+        && let Some(socket) = live_sockets::find_socket(sk)
+        && socket.is_opening()
+    {
+        socket.connect_error = error as u16;
+    }
+    0
+}
+
 /// Reports an unanswered SYN while the connect is still pending: at the first retransmission (after 1 s) and at the
 /// third (after 3 s, or after 7 s on kernels older than 6.5). The other retransmissions would add no information.
 ///

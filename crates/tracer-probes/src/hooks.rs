@@ -41,8 +41,9 @@ pub(super) enum AttachPoint {
 }
 
 /// All hooks. Their programs do nothing until the last one is attached. The target of a jump comes after its source.
-pub(super) const HOOKS: [Hook; 10] = [
+pub(super) const HOOKS: [Hook; 11] = [
     RETRANSMIT,
+    ERROR_REPORT,
     FIRST_BYTES_SENT,
     FIRST_BYTES_RECEIVED,
     SET_STATE,
@@ -62,6 +63,8 @@ pub(super) const STATE_RECOVERY: [&str; 3] = [FIRST_BYTES_SENT.name, FIRST_BYTES
 /// The hook for dropped packets. If the kernel skips its program, that does not count as a missed event, because the
 /// engine never draws conclusions from the absence of a drop.
 pub(super) const DROPS: &str = "kfree_skb";
+/// The hook for the errors of sockets. It has no events, so a skipped run misses none.
+pub(super) const ERRORS: &str = "inet_sk_error_report";
 /// The hooks that read payload.
 pub(super) const FIRST_BYTES: [&str; 2] = [FIRST_BYTES_SENT.name, FIRST_BYTES_RECEIVED.name];
 /// The hooks that read DNS.
@@ -116,6 +119,18 @@ const RETRANSMIT: Hook = Hook {
     point: AttachPoint::Tracepoint("tcp_retransmit_skb"),
     required: false,
     without: "unanswered connection attempts until they time out, and connections that hang",
+};
+
+/// `sk_error_report`, when the kernel wakes an application for an error.
+///
+/// A connect times out in a softirq, and no packet shows it. If the kernel skips `SET_STATE` there, only this hook sees
+/// the error. Misses: an error that the application has already fetched on another CPU. Since 5.14.
+const ERROR_REPORT: Hook = Hook {
+    name: ERRORS,
+    program: ERRORS,
+    point: AttachPoint::Tracepoint(ERRORS),
+    required: false,
+    without: "the end of a few unanswered connects on a busy CPU",
 };
 
 /// `kfree_skb_reason`, for every discarded packet buffer, with the kernel's reason.

@@ -117,7 +117,7 @@ pub struct HookStatus {
     /// a missing event.
     ///
     /// For `inet_sock_set_state`, this count is 0 while all hooks of `hooks::STATE_RECOVERY` are attached, because
-    /// those hooks report the missing events later.
+    /// those hooks report the missing events later. It is always 0 for `hooks::ERRORS`.
     pub missed: u64,
     /// Time spent in the program; zero unless kernel.bpf_stats_enabled is 1.
     pub run_time: Duration,
@@ -286,6 +286,15 @@ impl Probes {
     pub fn find_waiting_requests(&self) -> Result<(), ProbeError> {
         let run = self.hooks.run_on_demand(hooks::WAIT_SCAN, [0, 0]).transpose();
         run.map(drop).map_err(|error| ProbeError::failed("look for requests that hang")(error.to_string()))
+    }
+
+    /// Reports the late closes and failed connects at once, as is needed before `detach`.
+    pub fn flush_late_events(&self) -> Result<(), ProbeError> {
+        // A connect that has ended without a packet must look gone in two scans.
+        self.find_waiting_requests()?;
+        #[expect(clippy::disallowed_methods, reason = "a connect that is just beginning looks gone for a moment")]
+        std::thread::sleep(Duration::from_millis(20));
+        self.find_waiting_requests()
     }
 
     /// Returns the names of this kernel's drop reasons.

@@ -269,6 +269,7 @@ impl HookSet {
                         // Nothing is missed: if the kernel skips this hook, the hooks in `STATE_RECOVERY` report the
                         // state change instead.
                         hooks::STATE_CHANGES if recovers_states => 0,
+                        hooks::ERRORS => 0,
                         _ => skipped,
                     };
                 }

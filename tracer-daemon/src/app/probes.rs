@@ -124,7 +124,7 @@ impl ProbeForwarder {
         }
         // A close that still waits in the kernel may be a failure.
         self.forward_after_pending([]).await;
-        if let Err(error) = self.probes.find_waiting_requests() {
+        if let Err(error) = self.probes.flush_late_events() {
             warn!("{error}");
         }
         self.probes.detach();

@@ -71,8 +71,9 @@ const REQUIRED_HOOK: &str = "inet_sock_set_state";
 
 /// The first kernel version on which each hook can be attached and is useful. Most of the programs call
 /// `bpf_get_socket_cookie`. Tracing programs can use this helper only on Linux 5.12 and later.
-const FIRST_KERNELS: [(&str, (u32, u32)); 10] = [
+const FIRST_KERNELS: [(&str, (u32, u32)); 11] = [
     ("tcp_retransmit_skb", (5, 12)),
+    ("inet_sk_error_report", (5, 14)),
     ("cgroup_skb/egress", (5, 13)),
     ("cgroup_skb/ingress", (5, 13)),
     (REQUIRED_HOOK, (5, 12)),
@@ -101,6 +102,20 @@ async fn attaches_each_hook_from_its_first_kernel_on() {
             HookState::Absent { why } => assert!(kernel_version() < since && !why.is_empty(), "{name}: {why}"),
             HookState::Off => panic!("{name} is off"),
         }
+    }
+}
+
+/// A verifier gives up after a million instructions, and that of another kernel may need several times as many as this one.
+#[tokio::test]
+async fn each_program_stays_far_below_the_verifiers_limit() {
+    let _probes = Probes::load(&ProbeConfig::default()).unwrap_or_else(|error| panic!("{error}"));
+    let read_count = |file: std::fs::DirEntry| {
+        let info = std::fs::read_to_string(file.path()).ok()?;
+        info.lines().find_map(|line| line.strip_prefix("verified_insns:")?.trim().parse::<u32>().ok())
+    };
+    match std::fs::read_dir("/proc/self/fdinfo").expect("descriptors").flatten().filter_map(read_count).max() {
+        Some(count) => assert!(count < 400_000, "the verifier needs {count} instructions"),
+        None => assert!(kernel_version() < (6, 1), "the kernel shows no count"),
     }
 }
 
@@ -221,7 +236,22 @@ fn load_with(refusal: BpfRefusal) -> Result<Vec<(&'static str, HookState)>, Prob
 }
 
 #[test]
-fn a_refused_hook_does_not_affect_the_others() {
+fn a_hook_refused_with_eperm_does_not_affect_the_others() {
+    refuse_each_hook(ERRNOS[0]);
+}
+
+#[test]
+fn a_hook_refused_with_eacces_does_not_affect_the_others() {
+    refuse_each_hook(ERRNOS[1]);
+}
+
+#[test]
+fn a_hook_refused_with_einval_does_not_affect_the_others() {
+    refuse_each_hook(ERRNOS[2]);
+}
+
+/// Each errno has its own test, because a virtual machine that is silent for long counts as hung.
+fn refuse_each_hook((errno, name): (i32, &str)) {
     // No program has this name, so nothing is refused.
     let attached: Vec<&str> =
         load_with(BpfRefusal { command: BpfCommand::LoadProgram("no such program"), errno: libc::EPERM })
@@ -230,16 +260,14 @@ fn a_refused_hook_does_not_affect_the_others() {
             .filter_map(|(name, state)| (state == HookState::Attached).then_some(name))
             .collect();
     for (hook, _) in FIRST_KERNELS.iter().filter(|(hook, _)| attached.contains(hook) && *hook != REQUIRED_HOOK) {
-        for (errno, name) in ERRNOS {
-            let hooks = load_with(BpfRefusal { command: BpfCommand::LoadProgram(program_name(hook)), errno })
-                .unwrap_or_else(|error| panic!("{hook} refused with {name}: {error}"));
-            for (other, state) in hooks.iter().filter(|(other, _)| attached.contains(other)) {
-                match state {
-                    HookState::Absent { why } if other == hook => {
-                        assert!(why.starts_with(name) && !why.contains('\n'), "{hook}: {why}");
-                    }
-                    state => assert!(other != hook && *state == HookState::Attached, "{hook}: {other}: {state:?}"),
+        let hooks = load_with(BpfRefusal { command: BpfCommand::LoadProgram(program_name(hook)), errno })
+            .unwrap_or_else(|error| panic!("{hook} refused with {name}: {error}"));
+        for (other, state) in hooks.iter().filter(|(other, _)| attached.contains(other)) {
+            match state {
+                HookState::Absent { why } if other == hook => {
+                    assert!(why.starts_with(name) && !why.contains('\n'), "{hook}: {why}");
                 }
+                state => assert!(other != hook && *state == HookState::Attached, "{hook}: {other}: {state:?}"),
             }
         }
     }

@@ -226,7 +226,7 @@ async fn a_scan_recovers_a_close_from_the_packets() {
 }
 
 /// Lets a connect fail, which removes the socket's entry from the map. Puts the entry back, as if the kernel had
-/// skipped the program for the failure. Returns the event that two scans recover, and the event counts. `before` and
+/// skipped the program for the failure. Returns the event that a stop recovers, and the event counts. `before` and
 /// `after` are shell commands, which run before and after the SYN is sent.
 async fn recover_failed_connect(net: u8, before: &'static str, after: &'static str) -> (SocketEvent, EventCounts) {
     let (namespace, mut trace) = isolated_trace(net, 1 << net);
@@ -248,8 +248,7 @@ async fn recover_failed_connect(net: u8, before: &'static str, after: &'static s
     client.connect(&to).expect_err("the error of the failed connect");
     entry.store(cookie);
     let first_new = trace.events.len();
-    trace.scan_for_late_events();
-    trace.scan_for_late_events();
+    trace.probes.flush_late_events().expect("a scan");
     trace.detach();
     let counts = trace.probes.read_counts().expect("counts");
     assert_conserved(&counts);
@@ -260,12 +259,35 @@ async fn recover_failed_connect(net: u8, before: &'static str, after: &'static s
 }
 
 #[tokio::test]
-async fn recovers_a_failed_connect_with_the_error_that_the_kernel_kept() {
+async fn recovers_a_failed_connect_with_its_error() {
     const REJECT: &str = "iptables -A INPUT -p tcp --dport 9 -j REJECT --reject-with icmp-host-unreachable";
     let (recovered, counts) = recover_failed_connect(2, REJECT, "true").await;
     let SocketChange::ConnectFailed { error, .. } = recovered.change else { panic!("{recovered:?}") };
     assert_eq!(error, ConnectError::Unreachable(Unreachable::Host));
     assert_eq!(counts.lost(), 0, "{counts:?}");
+
+    // A timeout leaves nothing in the socket. The wrong address hides its close, and its memory from the scan.
+    let (namespace, mut trace, mut entry) = trace_with_map(2);
+    let client = namespace.run(|| {
+        sh("iptables -A INPUT -p tcp --dport 9 -j DROP");
+        let client = tcp4();
+        client.set_nonblocking(true).expect("an option");
+        client.connect(&address("127.8.2.1:9").into()).expect_err("in progress");
+        client
+    });
+    let cookie = client.cookie().expect("a cookie");
+    assert!(entry.load(cookie), "the socket is not tracked");
+    entry.change_address();
+    entry.store(cookie);
+    set_option(&client, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, 1);
+    client.set_nonblocking(false).expect("an option");
+    assert_eq!(client.send(b"x").expect_err("a timeout").raw_os_error(), Some(libc::ETIMEDOUT));
+    trace.probes.flush_late_events().expect("a scan");
+    trace.detach();
+    let last = trace.events.last().map(|event| &event.change);
+    assert!(matches!(last, Some(SocketChange::ConnectFailed { error: ConnectError::TimedOut, .. })), "{last:?}");
+    let counts = trace.probes.read_counts().expect("counts");
+    assert_eq!((counts.recovered, counts.lost()), (1, 0), "{counts:?}");
 }
 
 #[tokio::test]
