@@ -68,8 +68,13 @@ impl Kubectl {
     /// Returns a command for another client of the cluster, such as mesh-tracer or istioctl.
     pub fn client(&self, program: impl AsRef<OsStr>) -> Command {
         let mut client = Command::new(program);
-        client.env("KUBECONFIG", &self.kubeconfig);
+        client.envs(self.variables());
         client
+    }
+
+    /// All clusters of the lab have one address but different CRDs, so they must not share a discovery cache.
+    fn variables(&self) -> [(&'static str, PathBuf); 2] {
+        [("KUBECONFIG", self.kubeconfig.clone()), ("KUBECACHEDIR", self.kubeconfig.with_extension("cache"))]
     }
 
     pub fn command(&self, args: &[&str]) -> Command {
@@ -110,7 +115,7 @@ impl Kubectl {
         self.run_with_input(&["apply", "--filename", "-"], manifests).map(drop)
     }
 
-    /// Runs commands as if a user had pasted them into a POSIX shell. Stops at the first one that fails.
+    /// Runs commands as if a user had pasted them into a POSIX shell. Stops at the first one that fails, as `sh -e` does.
     pub fn paste(&self, commands: &str) -> Result<()> {
         ensure!(!commands.trim().is_empty(), "there is no command to paste");
         let path = std::env::join_paths([self.programs.clone()].into_iter().chain(shell::search_path()))?;
@@ -130,7 +135,7 @@ impl Kubectl {
         }
         // The namespace comes first, because `exec` passes all that follows `--` to the container.
         command.args(self.namespace.iter().flat_map(|namespace| ["--namespace", namespace])).args(args);
-        command.env("KUBECONFIG", &self.kubeconfig);
+        command.envs(self.variables());
         command
     }
 
@@ -154,5 +159,6 @@ pub fn join_commands(answer: &Value) -> Result<String> {
     let commands = answer["commands"].as_array().filter(|commands| !commands.is_empty());
     let commands = commands.with_context(|| format!("the answer has no commands: {answer}"))?;
     let lines: Option<Vec<_>> = commands.iter().map(Value::as_str).collect();
-    Ok(lines.context("a command is no string")?.join("\n"))
+    // `sh -e` goes on after a failure on the left of `&&`.
+    Ok(lines.context("a command is no string")?.join("\n[ $? = 0 ]\n"))
 }

@@ -65,7 +65,12 @@ pub fn command_with_death_signal(program: &Path) -> Command {
 }
 
 /// Repeats `attempt` until it returns a value. Returns `None` after `PATIENCE`.
-pub fn poll<T>(mut attempt: impl FnMut() -> Option<T>) -> Option<T> {
+pub fn poll<T>(attempt: impl FnMut() -> Option<T>) -> Option<T> {
+    poll_with_pauses(0.5, attempt)
+}
+
+/// Like [`poll`], with at most `longest` seconds between two attempts.
+fn poll_with_pauses<T>(longest: f64, mut attempt: impl FnMut() -> Option<T>) -> Option<T> {
     let elapsed = crate::shell::start_stopwatch();
     loop {
         let value = attempt();
@@ -74,7 +79,7 @@ pub fn poll<T>(mut attempt: impl FnMut() -> Option<T>) -> Option<T> {
         }
         // The pauses grow, so that a long wait leaves the processor to other tests.
         #[expect(clippy::disallowed_methods, reason = "polls, because there is no notification")]
-        thread::sleep(Duration::from_secs_f64((elapsed() / 20.0).clamp(0.005, 0.5)));
+        thread::sleep(Duration::from_secs_f64((elapsed() / 20.0).clamp(0.005, longest)));
     }
 }
 

@@ -62,7 +62,7 @@ fn transcribes_successes_and_failures() {
 
 #[test]
 fn pastes_commands_unchanged_until_one_fails() {
-    let answer = json!({ "commands": ["kubectl create <<'EOF'\na: $b\nEOF", "kubectl fail", "kubectl later"] });
+    let answer = json!({ "commands": ["kubectl create <<'EOF'\na: $b\nEOF", "kubectl fail && true", "kubectl later"] });
     let transcript = transcribe("paste", |kubectl| {
         kubectl.paste("kubectl get").unwrap();
         kubectl.in_namespace("shop").paste(&join_commands(&answer).unwrap()).unwrap_err();

@@ -136,7 +136,9 @@ impl Cluster {
 }
 
 async fn start_registry(run: &Run) -> Result<()> {
-    let mut crane = Command::new(programs::tools_folder().join("crane"));
+    // Where the setup has no package, it asks for crane on the PATH.
+    let installed = programs::tools_folder().join("crane");
+    let mut crane = Command::new(if installed.is_file() { installed } else { "crane".into() });
     crane.args(["registry", "serve", "--address", &REGISTRY_ADDRESS.to_string()]);
     let log = run.folder().join("registry.log");
     crane.stdin(Stdio::null()).stdout(Stdio::null()).stderr(fs::File::create(&log)?);

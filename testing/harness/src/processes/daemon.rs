@@ -15,7 +15,7 @@ use std::sync::{Mutex, PoisonError};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::{ChildProcess, PATIENCE, command_with_death_signal, poll};
+use super::{ChildProcess, PATIENCE, command_with_death_signal, poll_with_pauses};
 use crate::shell;
 pub use builder::{DaemonBuilder, Deviation, FactsSource};
 use container::Container;
@@ -71,7 +71,8 @@ impl Daemon {
 
     /// Waits until a line of the log contains this text. Returns the first such line.
     pub fn wait_for_log(&self, text: &str) -> Result<String> {
-        let line = poll(|| {
+        // Benchmarks time this wait.
+        let line = poll_with_pauses(0.01, || {
             let has_ended = self.exit_status().is_some();
             let log = self.log();
             let line = log.split_inclusive('\n').find(|line| line.contains(text) && line.ends_with('\n'));
