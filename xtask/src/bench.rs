@@ -20,6 +20,8 @@ pub(crate) enum BenchTask {
     Export(BenchFlags),
     /// Measure what a large cluster costs one daemon, with a real API server
     Cluster(BenchFlags),
+    /// Measure the time to read 100,000 pods from a file and from an API server, beside a released version
+    Pods(BenchFlags),
     /// Measure what the daemons of many nodes cost the API server, and how long `why` takes with 1,000 nodes
     Fleet(BenchFlags),
     /// Measure the cost of DNS look-ups, and the daemon's start, stop and idle time
@@ -54,6 +56,7 @@ pub(crate) fn start_benchmark(workspace: &Workspace, task: &BenchTask) -> Result
         BenchTask::Build(flags) => ("build", flags, &[]),
         BenchTask::Export(flags) => ("export", flags, &[Part::MeshPrograms]),
         BenchTask::Cluster(flags) => ("cluster", flags, &[Part::MeshPrograms, Part::KubernetesApi, Part::IstioCrds]),
+        BenchTask::Pods(flags) => ("pods", flags, &[Part::MeshPrograms, Part::KubernetesApi, Part::IstioCrds]),
         BenchTask::Fleet(flags) => ("fleet", flags, &[Part::MeshPrograms, Part::KubernetesApi, Part::IstioCrds]),
         BenchTask::Kernel(flags) => ("kernel", flags, &[Part::MeshPrograms]),
         BenchTask::Load(flags) => ("load", flags, &Part::DEMO),

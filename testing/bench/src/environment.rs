@@ -75,12 +75,17 @@ impl BenchEnvironment {
 
     /// Starts the daemon in the folder `programs`, without the journal and the inventory of an earlier one.
     pub(crate) fn start_version(&self, programs: &Path, facts: &Path, extra_args: &[&str]) -> Result<Daemon> {
+        self.prepare_version(programs, FactsSource::File(facts))?.args(extra_args).start()
+    }
+
+    /// Removes the files of an earlier daemon, and returns the settings for the one in the folder `programs`.
+    pub(crate) fn prepare_version<'a>(&self, programs: &Path, facts: FactsSource<'a>) -> Result<DaemonBuilder<'a>> {
         remove_daemon_files(&self.folder)?;
-        let mut builder = DaemonBuilder::new(&programs.join("mesh-tracer"), FactsSource::File(facts));
+        let mut builder = DaemonBuilder::new(&programs.join("mesh-tracer"), facts);
         if programs != self.programs {
             builder = builder.deviate(Deviation::OlderProgram, "the benchmark compares with a released version");
         }
-        builder.folder(&self.folder).args(extra_args).start()
+        Ok(builder.folder(&self.folder))
     }
 
     /// Runs `tracer-lab` and returns its JSON output. Each run has its own network namespace, so that its sockets in

@@ -5,19 +5,20 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::{fs, thread};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::Value;
 use tracer_harness::processes::{ChildProcess, Daemon, pause};
 use tracer_harness::shell;
-use tracer_harness::workspace::{Profile, Workspace};
+use tracer_harness::workspace::Workspace;
 
 use crate::cpu_time::read_cpu_time;
-use crate::environment::{BenchEnvironment, FIRST_POD, NO_BUDGET, read_seconds, wait_until_settled};
-use crate::report::{BenchReport, Bound, Figure};
+use crate::environment::{FIRST_POD, NO_BUDGET, read_seconds, wait_until_settled};
+use crate::report::{BenchReport, Bound};
+use crate::versions::{ComparisonArgs, VersionPair, add_both, add_ratio};
 
 const STORM_RATE: u32 = 20_000;
 const STORM_CONNECTIONS: u32 = 4 * STORM_RATE;
@@ -29,56 +30,8 @@ const FAILURES: u32 = 10 * FAILURE_RATE;
 const QUIET_POD: &str = "10.177.0.3";
 const BUSY_POD: &str = "10.177.0.2";
 
-#[derive(clap::Args)]
-pub(crate) struct FailureBenchArgs {
-    /// Compare with this program of a released version. Its file name must be mesh-tracer
-    #[arg(long, value_name = "PROGRAM")]
-    released: PathBuf,
-    /// Repeat each comparison this many times
-    #[arg(long, default_value_t = 8)]
-    pub(crate) pairs: usize,
-    /// Use the debug build, to test the benchmark itself
-    #[arg(long)]
-    debug: bool,
-    /// Write all values to this file
-    #[arg(long, value_name = "FILE")]
-    json: Option<PathBuf>,
-}
-
-/// The environment, and the folders with the program of each version: first the new one, then the released one.
-pub(crate) struct VersionPair {
-    pub(crate) environment: BenchEnvironment,
-    pub(crate) folders: [PathBuf; 2],
-}
-
-impl VersionPair {
-    pub(crate) fn prepare(workspace: &Workspace, folder: &str, args: &FailureBenchArgs) -> Result<Self> {
-        let FailureBenchArgs { released, debug, .. } = args;
-        let released = fs::canonicalize(released).with_context(|| format!("cannot find {}", released.display()))?;
-        ensure!(
-            released.ends_with("mesh-tracer"),
-            "cannot use {}: its file name must be mesh-tracer",
-            released.display()
-        );
-        let profile = if *debug { Profile::Dev } else { Profile::Release };
-        let environment = BenchEnvironment::build(workspace, folder, profile)?.with_pods()?;
-        Ok(Self { folders: [environment.programs.clone(), released.with_file_name("")], environment })
-    }
-}
-
-impl FailureBenchArgs {
-    /// Prints the report, and returns whether every figure meets its bound.
-    pub(crate) fn print(&self, report: &BenchReport) -> Result<bool> {
-        println!("\n{}", report.markdown());
-        if let Some(file) = &self.json {
-            report.write_json(file)?;
-        }
-        Ok(report.meets_bounds())
-    }
-}
-
 /// Runs the benchmark. Returns whether every figure meets its bound.
-pub(crate) fn run_failure_bench(workspace: &Workspace, args: &FailureBenchArgs) -> Result<bool> {
+pub(crate) fn run_failure_bench(workspace: &Workspace, args: &ComparisonArgs) -> Result<bool> {
     let versions = VersionPair::prepare(workspace, "bench-failures", args)?;
     let mut report = BenchReport::default();
     measure_storm(&versions, args.pairs, &mut report)?;
@@ -88,22 +41,10 @@ pub(crate) fn run_failure_bench(workspace: &Workspace, args: &FailureBenchArgs) 
 }
 
 impl VersionPair {
-    /// Calls `measure` with the folder of each version in turn. Returns the results of the new version, and those of the
-    /// released one.
-    fn compare<T>(&self, name: &str, rounds: usize, measure: impl Fn(&Path) -> Result<T>) -> Result<[Vec<T>; 2]> {
-        let mut results = [Vec::new(), Vec::new()];
-        for round in 0..rounds {
-            eprintln!("{name}: round {} of {rounds}", round + 1);
-            for index in [round % 2, 1 - round % 2] {
-                results[index].push(measure(&self.folders[index])?);
-            }
-        }
-        Ok(results)
-    }
-
-    /// Starts a daemon with an empty journal and without a budget, which a released version lacks.
+    /// Starts a daemon with an empty journal and without a budget, so that both versions describe every connection.
     fn start_daemon(&self, programs: &Path) -> Result<Daemon> {
-        let flags: &[&str] = if programs == self.folders[0] { &[NO_BUDGET] } else { &[] };
+        let help = shell::read_output(Command::new(programs.join("mesh-tracer")).args(["run", "--help"]))?;
+        let flags: &[&str] = if help.contains("--pod-budget") { &[NO_BUDGET] } else { &[] };
         self.environment.start_version(programs, &self.environment.facts, &[&["--scope", "all"], flags].concat())
     }
 
@@ -115,25 +56,6 @@ impl VersionPair {
 
 fn keep_alive_args<'a>(client: &'a str, flags: &[&'a str]) -> Vec<&'a str> {
     [&["keep-alive", "--client", client, "--server", FIRST_POD], flags].concat()
-}
-
-/// Returns one of the values of each round.
-fn column<const N: usize>(rounds: &[[f64; N]], index: usize) -> Vec<f64> {
-    rounds.iter().map(|values| values[index]).collect()
-}
-
-/// Adds the rows of a figure that both versions have. Only the new version must meet the bound.
-fn add_both<const N: usize>(
-    report: &mut BenchReport,
-    (name, unit, bound): (&str, &'static str, Option<Bound>),
-    [new, released]: &[Vec<[f64; N]>; 2],
-    index: usize,
-) {
-    match bound {
-        Some(bound) => report.add_with_bound(name, unit, Figure::new(column(new, index)), bound),
-        None => report.add(name, unit, Figure::new(column(new, index))),
-    }
-    report.add("the same, released version", unit, Figure::new(column(released, index)));
 }
 
 /// Measures the start of the daemon, and its load while connections are opened and closed at a constant rate.
@@ -152,9 +74,7 @@ fn measure_storm(versions: &VersionPair, pairs: usize, report: &mut BenchReport)
         Ok([f64::from(STORM_CONNECTIONS) / wall, cpu * 1e6 / flows, start])
     })?;
     add_both(report, ("rate of connections", "/s", None), &results, 0);
-    add_both(report, ("daemon time per connection", "us", None), &results, 1);
-    let ratio = Figure::from_pairs(&column(&results[0], 1), &column(&results[1], 1), |new, released| new / released);
-    report.add_with_bound("daemon time, divided by that of the released version", "", ratio, Bound::AtMost(0.5));
+    add_ratio(report, ("daemon time per connection", "us", 0.5), &results, 1);
     add_both(report, ("start until the daemon is ready", "ms", None), &results, 2);
     Ok(())
 }

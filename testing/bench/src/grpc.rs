@@ -12,8 +12,9 @@ use tracer_harness::workspace::Workspace;
 
 use crate::cpu_time::{ProgramStatistics, read_cpu_time, read_packet_time};
 use crate::environment::{BenchEnvironment, read_seconds};
-use crate::failures::{FailureBenchArgs, VersionPair, sum_counter};
+use crate::failures::sum_counter;
 use crate::report::{BenchReport, Bound, Figure};
+use crate::versions::{ComparisonArgs, VersionPair};
 
 const RATE: u32 = 5000;
 const PACED_CALLS: u32 = 10 * RATE;
@@ -30,7 +31,7 @@ struct RunningMesh {
 }
 
 /// Runs the benchmark. Returns whether every figure meets its bound.
-pub(crate) fn run_grpc_bench(workspace: &Workspace, args: &FailureBenchArgs) -> Result<bool> {
+pub(crate) fn run_grpc_bench(workspace: &Workspace, args: &ComparisonArgs) -> Result<bool> {
     let versions = VersionPair::prepare(workspace, "bench-grpc", args)?;
     let mesh = RunningMesh::start(workspace, &versions.environment)?;
     let start = |version: usize| mesh.start_daemon(&versions.folders[version], &versions.environment);

@@ -18,6 +18,7 @@ mod grpc;
 mod kernel;
 mod load;
 mod report;
+mod versions;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -61,6 +62,8 @@ enum Benchmark {
         #[arg(long, value_name = "FILE")]
         json: Option<PathBuf>,
     },
+    /// Measure the time to read 100,000 pods from a file and from an API server, beside a released version
+    Pods(versions::ComparisonArgs),
     /// Measure what the daemons of many nodes cost the API server, and how long `why` takes with 1,000 nodes
     Fleet {
         /// Write all values to this file
@@ -78,9 +81,9 @@ enum Benchmark {
     /// Check the daemon under an incident's load: bursts, floods, open connections, memory and the journal
     Load(load::LoadBenchArgs),
     /// Measure the daemon's time for connections and failing requests, and its memory, beside a released version
-    Failures(failures::FailureBenchArgs),
+    Failures(versions::ComparisonArgs),
     /// Measure the count and the cost of gRPC's errors through two real sidecars, beside a released version
-    Grpc(failures::FailureBenchArgs),
+    Grpc(versions::ComparisonArgs),
     /// Measure what an ingress gateway with 5,000 requests a second costs the daemon
     Gateway(gateway::GatewayBenchArgs),
     /// Measure what a connection through a real ztunnel costs the daemons, beside one through sidecars
@@ -109,6 +112,7 @@ fn main() -> ExitCode {
             export::run_export_bench(&workspace, pairs, json.as_deref())
         }
         Benchmark::Cluster { pods, json } => cluster::run_cluster_bench(&workspace, pods, json.as_deref()),
+        Benchmark::Pods(args) => engine::pods::run_pods_bench(&workspace, &args),
         Benchmark::Load(args) => load::run_script(&workspace, "run.py", &args),
         Benchmark::Failures(args) => failures::run_failure_bench(&workspace, &args),
         Benchmark::Grpc(args) => grpc::run_grpc_bench(&workspace, &args),
