@@ -53,7 +53,9 @@ fn run_fuzz_target(workspace: &Workspace, target: &str, seconds: u32) -> Result<
 /// panics, excessive memory use and timeouts.
 fn cargo_fuzz(workspace: &Workspace, subcommand: &str) -> Command {
     let mut cargo = workspace.cargo(&[&format!("+{FUZZ_TOOLCHAIN}"), "fuzz"]);
-    cargo.args([subcommand, "--fuzz-dir", FOLDER, "--sanitizer", "none", "--features", "libfuzzer"]);
+    let folder = workspace.root().join(FOLDER);
+    cargo.current_dir(&folder).args([subcommand, "--fuzz-dir"]).arg(&folder);
+    cargo.args(["--sanitizer", "none", "--features", "libfuzzer"]);
     cargo
 }
 

@@ -9,6 +9,7 @@ mod fuzz;
 mod generate;
 mod image;
 mod oci;
+mod page;
 mod push;
 mod release;
 mod setup;

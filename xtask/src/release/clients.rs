@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 
-use super::{executable, wine};
+use super::{UNOPTIMIZED, executable, wine};
 use crate::image;
 use crate::setup::client_targets::ClientTarget;
 use crate::setup::{self, Part};
@@ -33,7 +33,7 @@ pub(super) fn build_client(workspace: &Workspace, target: ClientTarget, profile:
     let program = match profile {
         Profile::Dev => {
             let mut cargo = workspace.cargo(&["build"]);
-            cargo.args(PACKAGE).env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_INCREMENTAL", "0");
+            cargo.args(PACKAGE).args(UNOPTIMIZED).env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_INCREMENTAL", "0");
             target.prepare(workspace, profile, &mut cargo)?;
             shell::run(&mut cargo)?;
             workspace.target_folder()?.join(program_in("debug"))

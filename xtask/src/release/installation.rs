@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-use super::{VERSION, read, write};
+use super::{UNOPTIMIZED, VERSION, read, write};
 use crate::image::create_empty_folder;
 use crate::processes::{self, Daemon, FactsSource};
 use crate::setup::{self, Part};
@@ -16,10 +16,6 @@ use crate::workspace::Workspace;
 
 /// The maximum number of polls until the journal has the connection. There are two polls a second.
 const MAX_POLLS: u32 = 60;
-
-/// The settings of the workspace's profile `dev` that affect most dependencies. A package has no profiles, so its
-/// installation needs these settings to reuse the compiled dependencies.
-const DEV_PROFILE: &str = "profile.dev.debug = 'line-tables-only'\nprofile.dev.package.'*'.debug = false\n";
 
 /// Installs the last commit with `cargo install --git`, and the working tree from the files of `cargo package`.
 pub(crate) fn test_installation(workspace: &Workspace) -> Result<()> {
@@ -33,7 +29,7 @@ pub(crate) fn test_installation(workspace: &Workspace) -> Result<()> {
 fn install_from_git(workspace: &Workspace, folder: &Path) -> Result<()> {
     create_empty_folder(folder)?;
     let url = format!("file://{}", workspace.root().display());
-    shell::run(cargo_install(workspace, folder)?.args(["--git", &url, "mesh-tracer"]))?;
+    shell::run(cargo_install(workspace, folder)?.args(UNOPTIMIZED).args(["--git", &url, "mesh-tracer"]))?;
     trace_connection(workspace, &folder.join("bin"))
 }
 
@@ -48,19 +44,23 @@ fn install_from_packages(workspace: &Workspace, folder: &Path) -> Result<()> {
     };
     unpack("mesh-tracer")?;
     let program = folder.join(format!("mesh-tracer-{VERSION}"));
-    let mut config = vec![DEV_PROFILE.to_owned()];
+    let mut config = Vec::new();
     // A package asks crates.io for its dependencies. The patches replace ours with the unpacked folders.
     for name in own_crates(&read(&program.join("Cargo.lock"))?) {
         unpack(name)?;
         let path = folder.join(format!("{name}-{VERSION}"));
         config.push(format!("patch.crates-io.{name}.path = '{}'\n", path.display()));
     }
+    // A package has no profiles. With those of the workspace, it reuses the compiled dependencies.
+    let manifest = read(&workspace.root().join("Cargo.toml"))?;
+    config.push(manifest[manifest.find("\n[profile.").context("Cargo.toml has no profile")?..].to_owned());
     let config_file = folder.join("patches.toml");
     write(&config_file, &config.concat())?;
     // `--offline` ensures that cargo downloads no stranger's crate with the name of one of ours.
     shell::run(&mut workspace.cargo(&["fetch", "--locked"]))?;
     let mut cargo = cargo_install(workspace, folder)?;
-    shell::run(cargo.arg("--offline").arg("--config").arg(config_file).arg("--path").arg(program))?;
+    cargo.arg("--offline").arg("--config").arg(config_file).args(UNOPTIMIZED);
+    shell::run(cargo.arg("--path").arg(program))?;
     trace_connection(workspace, &folder.join("bin"))
 }
 

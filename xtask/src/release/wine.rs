@@ -1,16 +1,14 @@
 //! Runs the client for Windows under Wine, and compares its answers with those of the program for Linux.
 
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
-use std::time::Duration;
+use std::process::{Command, Output};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
 use super::{read, write};
-use crate::processes::{ChildProcess, command_with_death_signal};
+use crate::page::fetch_page;
+use crate::processes::command_with_death_signal;
 use crate::setup::client_targets;
 use crate::shell;
 use crate::workspace::Workspace;
@@ -85,10 +83,10 @@ pub(super) fn compare_with_linux(workspace: &Workspace, windows: &Path, linux: &
         println!("Wine: mesh-tracer {command}: {}", stderr.trim_end());
     }
 
-    let page = fetch_page(wine.command(windows))?;
+    let page = fetch_page(wine.command(windows), TAPE)?;
     let mut on_linux = command_with_death_signal(linux);
     on_linux.current_dir(workspace.root());
-    ensure!(page == fetch_page(on_linux)?, "`page` serves another page than on Linux");
+    ensure!(page == fetch_page(on_linux, TAPE)?, "`page` serves another page than on Linux");
     println!("Wine: mesh-tracer page: the same page as on Linux");
     Ok(())
 }
@@ -98,26 +96,6 @@ fn examples_without_cluster(readme: &str) -> Vec<Vec<&str>> {
     let examples = readme.lines().filter_map(|line| line.strip_prefix("$ mesh-tracer "));
     let examples = examples.map(|line| line.split_whitespace().collect::<Vec<_>>());
     examples.filter(|args| args.iter().any(|arg| ["--facts", "--tape", "--journal", "replay"].contains(arg))).collect()
-}
-
-/// Starts `page`, and returns the HTML at the address that it prints.
-fn fetch_page(mut program: Command) -> Result<String> {
-    program.args(["page", "--tape", TAPE]).stdin(Stdio::null()).stdout(Stdio::piped());
-    let mut process = ChildProcess::start(program)?;
-    let mut url = String::new();
-    let mut stdout = BufReader::new(process.child.stdout.take().context("stdout is not a pipe")?);
-    stdout.read_line(&mut url).context("cannot read the output of `page`")?;
-    let parts = url.trim().strip_prefix("http://").and_then(|rest| rest.split_once('/'));
-    let (address, path) = parts.with_context(|| format!("`page` printed {url:?} instead of its address"))?;
-    let mut connection = TcpStream::connect(address).context("cannot connect to `page`")?;
-    connection.set_read_timeout(Some(Duration::from_mins(1)))?;
-    connection.write_all(format!("GET /{path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").as_bytes())?;
-    let mut response = String::new();
-    connection.read_to_string(&mut response).context("cannot read the answer of `page`")?;
-    match response.split_once("\r\n\r\n") {
-        Some((head, body)) if head.starts_with("HTTP/1.1 200") => Ok(body.to_owned()),
-        _ => bail!("`page` answered {response:?}"),
-    }
 }
 
 impl<'a> Wine<'a> {

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 
 use crate::image;
+use crate::page::fetch_page;
 use crate::shell;
 use crate::test_programs::Tally;
 use crate::workspace::{Profile, Workspace};
@@ -46,19 +47,34 @@ pub(super) fn test_image(workspace: &Workspace, archive: &Path) -> Result<Tally>
     for (line, status) in COMMANDS {
         tally.run_item(line, || compare_programs(&root, &debug_program, line, status).map(|()| String::new()));
     }
+    tally.run_item("page", || {
+        let [inside, outside] = create_commands(&root, &debug_program)?;
+        let tape = "7e8ff8f2/format-4.tape";
+        ensure!(fetch_page(inside, tape)? == fetch_page(outside, tape)?, "the image serves another page");
+        Ok(String::new())
+    });
     Ok(tally)
+}
+
+/// Returns commands for the program inside the image, and for the debug program with the same files.
+fn create_commands(root: &Path, debug_program: &Path) -> Result<[Command; 2]> {
+    let mut inside = Command::new(shell::find_program("chroot").context("cannot find chroot")?);
+    inside.arg(root).arg("/mesh-tracer");
+    Ok([inside, Command::new(debug_program)].map(|mut command| {
+        command.current_dir(root).env_clear();
+        command
+    }))
 }
 
 /// Fails unless a command prints the same inside the image as with the debug program, which all other tests check.
 fn compare_programs(root: &Path, debug_program: &Path, line: &str, status: i32) -> Result<()> {
-    let run = |command: &mut Command| -> Result<Vec<u8>> {
-        let output = command.args(line.split(' ')).current_dir(root).env_clear().stdin(Stdio::null()).output()?;
+    let run = |mut command: Command| -> Result<Vec<u8>> {
+        let output = command.args(line.split(' ')).stdin(Stdio::null()).output()?;
         ensure!(output.status.code() == Some(status), "{}: {}", output.status, String::from_utf8_lossy(&output.stderr));
         Ok(output.stdout)
     };
-    let chroot = shell::find_program("chroot").context("cannot find chroot")?;
-    let inside = run(Command::new(chroot).arg(root).arg("/mesh-tracer")).context("in the image")?;
-    let outside = run(&mut Command::new(debug_program)).context("with the debug program")?;
+    let [inside, outside] = create_commands(root, debug_program)?.map(run);
+    let (inside, outside) = (inside.context("in the image")?, outside.context("with the debug program")?);
     ensure!(!inside.is_empty() && inside == outside, "the image prints:\n{}", String::from_utf8_lossy(&inside));
     Ok(())
 }
