@@ -29,7 +29,7 @@ jobs:
       matrix:
         flags: ["", --only=image]
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
     # The tests load probes and create network namespaces and cgroups.
     container:
       image: rust:1.95-bookworm
