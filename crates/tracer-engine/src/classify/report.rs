@@ -38,6 +38,8 @@ const ISTIOD_PORTS: [u16; 3] = [15010, 15012, 15017];
 const CLOUD_METADATA: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 169, 254));
 /// The name of this program's DaemonSet.
 const TRACER: &str = "mesh-tracer";
+/// The port of the DaemonSet's metrics and health checks.
+const TRACER_PORT: u16 = 9464;
 
 /// The verdict on a flow, with the other results that its record needs.
 #[derive(Clone, Debug)]
@@ -543,7 +545,7 @@ fn traffic_of_flow(flow: &FlowView<'_>, client: &Party, server: &Party) -> Traff
 pub(crate) fn traffic_of_connection(client: &Party, server: &Party, has_client_socket: bool) -> Traffic {
     // The kubelet's socket is on this node. Without it, the node may have forwarded the connection, as from a NodePort.
     // But that socket is traced only once the pod's address is known, and the tracer is probed before it has any facts.
-    let may_serve_users = server.port != HEALTH_PORT && !is_tracer(server);
+    let may_serve_users = server.port != HEALTH_PORT && !is_tracer_port(server);
     match traffic_between(client, server) {
         Traffic::Probe if !has_client_socket && may_serve_users => Traffic::App,
         traffic => traffic,
@@ -561,7 +563,7 @@ fn traffic_between(client: &Party, server: &Party) -> Traffic {
     match (&client.identity, &server.identity) {
         // The kubelet probes a pod from the address of the pod's own node.
         (Attribution::Node(node), Attribution::Pod(pod)) if *node == pod.node => Traffic::Probe,
-        _ if server.port == AGENT_PORT || is_tracer(server) => Traffic::Scrape,
+        _ if server.port == AGENT_PORT || is_tracer_port(server) => Traffic::Scrape,
         _ if is_tracer(client) && is_api_server(server) => Traffic::ControlPlane,
         _ => Traffic::App,
     }
@@ -575,6 +577,11 @@ fn is_istiod(server: &Party) -> bool {
     let by_workload =
         matches!(&server.identity, Attribution::Pod(pod) | Attribution::Tombstone(pod) if has_name(&pod.workload.name));
     by_service || by_workload
+}
+
+/// A call to another port of the tracer's pod is meant for an earlier owner of the address.
+fn is_tracer_port(server: &Party) -> bool {
+    server.port == TRACER_PORT && is_tracer(server)
 }
 
 fn is_tracer(party: &Party) -> bool {

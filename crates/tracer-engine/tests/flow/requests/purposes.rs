@@ -50,3 +50,10 @@ fn only_a_call_to_the_tracer_is_a_scrape() {
     assert_eq!(find_purposes("10.244.1.30", "mesh-tracer", 9464), (Traffic::Scrape, Some(Traffic::Scrape)));
     assert_eq!(find_purposes("10.244.1.30", "shop", 9464), (Traffic::App, Some(Traffic::App)));
 }
+
+#[test]
+fn a_call_to_a_stale_address_that_the_tracer_has_taken_fails() {
+    for client in [NODE, "10.244.1.30"] {
+        assert_eq!(find_purposes(client, "mesh-tracer", 5432), (Traffic::App, Some(Traffic::App)));
+    }
+}
