@@ -4,7 +4,7 @@ use tracer_api::Gap;
 use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Name;
-use tracer_objects::{FactsRemark, FactsReport, Mistake};
+use tracer_objects::{FactsRemark, FactsReport, HidingScope, Mistake};
 
 /// Gaps, each with the namespace of the calls on which it bears. `None` stands for all calls.
 #[derive(Clone, Debug, Default)]
@@ -22,8 +22,11 @@ impl InputGaps {
                 FactsRemark::Mistake(mistake) if mistake.is_about_kind() => {
                     Some((None, gap_of(mistake, GapKind::Facts, "may not have been read")))
                 }
-                FactsRemark::Mistake(mistake @ Mistake { hides_in: Some(namespace), .. }) => {
-                    let namespace = (!mistake.can_hide_anywhere()).then(|| namespace.clone());
+                FactsRemark::Mistake(mistake @ Mistake { hides_in: Some(scope), .. }) => {
+                    let namespace = match scope {
+                        HidingScope::Namespace(name) => Some(name.clone()),
+                        HidingScope::Anywhere => None,
+                    };
                     Some((namespace, gap_of(mistake, GapKind::UnknownField, "may be meant for this call")))
                 }
                 FactsRemark::Foreign(file) if file.is_doubtful() => Some((None, gap(GapKind::Facts))),

@@ -10,6 +10,7 @@ mod document;
 mod duplicate;
 mod encoding;
 mod foreign;
+mod hiding;
 mod kustomization;
 mod location;
 mod manifest;
@@ -23,7 +24,7 @@ pub use encoding::{ByteStream, open_text, read_text_file};
 pub use foreign::ForeignFile;
 pub use kustomization::{OverlaySources, RenderedOverlay, find_kustomization};
 pub use manifest::*;
-pub use mistake::Mistake;
+pub use mistake::{HidingScope, Mistake};
 pub use source_object::{ReadOptions, SourceObject, SourceObjects};
 pub use wrapper::Wrapper;
 
@@ -100,7 +101,7 @@ struct FactsReader<'r> {
     report: FactsReport,
     mistakes: usize,
     /// The calls for which a listed mistake is a gap: whether it is one for all calls, and otherwise their namespace.
-    doubted: HashSet<(bool, Option<Name>)>,
+    doubted: HashSet<(bool, Option<HidingScope>)>,
 }
 
 /// The facts of all files, for a command that reads them once.
@@ -349,7 +350,7 @@ impl<'r> FactsReader<'r> {
     }
 
     fn add_mistake(&mut self, mistake: Mistake) {
-        let is_first = self.doubted.insert((mistake.can_hide_anywhere(), mistake.hides_in.clone()));
+        let is_first = self.doubted.insert((mistake.is_about_kind(), mistake.hides_in.clone()));
         if is_first || self.mistakes < MAX_MISTAKES {
             self.mistakes += 1;
             self.report.remarks.push(FactsRemark::Mistake(mistake));

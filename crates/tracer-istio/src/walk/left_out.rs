@@ -396,7 +396,7 @@ impl<'a> LeftOutParts<'_, 'a> {
                 let is_condition = rest.starts_with(".match") && chosen.is_none_or(|chosen| at < chosen);
                 took_http_chain && (!has_own_order || Some(at) == chosen || is_condition)
             }
-            None => !(took_http_chain && (path.starts_with("spec.tcp[") || path.starts_with("spec.tls["))),
+            None => !(took_http_chain && is_stream_route(path)),
         };
         for (kind, key) in routes.objects().chain(delegates.iter().map(|key| (Kind::VirtualService, key))) {
             self.add_values(kind, key, |_| true);
@@ -419,10 +419,15 @@ impl<'a> LeftOutParts<'_, 'a> {
                 _ => true,
             })
         };
+        // Without its destinations or its conditions, a route for TCP or TLS is off the path too.
+        let is_in_stream_route = |path: &str| !is_http && is_stream_route(path);
         let index = self.context.index;
         for routes in find_candidates(self).into_iter().flatten().filter(|routes| !routes.is_gateway_api()) {
             for key in std::iter::once(&routes.key).chain(index.delegates_of(&routes.key)) {
-                self.add(Kind::VirtualService, key, may_be_route);
+                self.add_values(Kind::VirtualService, key, |path| may_be_route(path) || is_in_stream_route(path));
+                self.add_fields(Kind::VirtualService, key, |UnsimulatedField { path, is_known, .. }| {
+                    may_be_route(path) || !is_known && is_in_stream_route(path)
+                });
             }
         }
     }
@@ -473,6 +478,11 @@ impl<'a> LeftOutParts<'_, 'a> {
             MtlsModeSource::Default => {}
         }
     }
+}
+
+/// Returns whether a path is within a VirtualService's route for TCP or TLS.
+fn is_stream_route(path: &str) -> bool {
+    path.starts_with("spec.tcp[") || path.starts_with("spec.tls[")
 }
 
 /// Splits `spec.http[2].fault` into 2 and `.fault`, if `list` is `spec.http`.

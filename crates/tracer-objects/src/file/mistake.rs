@@ -16,19 +16,22 @@ pub struct Mistake {
     pub why: String,
     /// The correction, as in `write mtls`.
     pub fix: String,
-    /// The namespace of a route or policy that may seem to apply to no call because of this mistake.
-    pub hides_in: Option<tracer_istio::net::Name>,
+    /// The calls to which the object may seem not to apply because of this mistake.
+    pub hides_in: Option<HidingScope>,
+}
+
+/// The calls for which an object with a mistake may be meant.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub enum HidingScope {
+    /// The calls from or to this namespace.
+    Namespace(tracer_istio::net::Name),
+    Anywhere,
 }
 
 impl Mistake {
     /// Returns whether the whole object may be unread because of this mistake.
     pub fn is_about_kind(&self) -> bool {
         matches!(&*self.field, "kind" | "apiVersion")
-    }
-
-    /// Returns whether the object may be meant for the calls of any namespace.
-    pub fn can_hide_anywhere(&self) -> bool {
-        self.is_about_kind() || self.hides_in.is_some() && self.field.starts_with("metadata.")
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::document::{RawObject, split_objects};
 use super::foreign::ForeignFile;
+use super::hiding::find_hiding_scope;
 use super::kustomization::RenderedOverlay;
 use super::location::{Input, InputText};
 use super::mistake::Mistake;
@@ -251,35 +252,8 @@ impl SourceObject {
         let is_unnamed = self.name().is_empty();
         let object =
             if is_unnamed { format!("{} without a name", tracer_text::phrase(self.kind())) } else { self.describe() };
-        let hides_in = self.can_hide(&field).then(|| tracer_text::object_name(self.namespace()));
+        let hides_in = find_hiding_scope(self, &field);
         Mistake { place: self.place.clone(), line, object, field, why, fix, hides_in }
-    }
-
-    /// Returns whether a mistake in this field can keep a route or policy off the path of a call. The simulation reports
-    /// only the fields of the objects on that path.
-    fn can_hide(&self, field: &str) -> bool {
-        let lacks = |name: &str| self.value["spec"][name].is_null() && !field.contains('[');
-        // The decoder skips a list or an item of the wrong type, as when a dash is missing.
-        let list =
-            field.strip_prefix("spec.").filter(|rest| !rest.contains('.')).and_then(|rest| rest.split('[').next());
-        let skips = |lists: &[&str]| list.is_some_and(|list| lists.contains(&list));
-        let lacks_target = match self.kind() {
-            _ if !self.group().ends_with("istio.io") && !self.group().ends_with("networking.k8s.io") => return false,
-            "DestinationRule" => lacks("host"),
-            "ServiceEntry" => lacks("hosts") || skips(&["addresses", "ports"]),
-            // The simulation finds the lost routes of sidecars and waypoints by their host, but not those of gateways.
-            "VirtualService" if !self.value["spec"]["gateways"].is_null() => {
-                let routes = ["http", "tcp", "tls"];
-                lacks("hosts") || routes.into_iter().all(lacks) || skips(&routes) || skips(&["gateways"])
-            }
-            "VirtualService" => lacks("hosts"),
-            "NetworkPolicy" => lacks("policyTypes"),
-            kind => kind.ends_with("Route") && (lacks("parentRefs") || skips(&["hostnames"])),
-        };
-        lacks_target
-            || field
-                .strip_prefix("spec.")
-                .is_none_or(|rest| rest.starts_with("parentRefs") || rest.starts_with("targetRef"))
     }
 
     /// Decodes the object for `lower`. Returns `None` if no fact can come from its kind, or from this ConfigMap.

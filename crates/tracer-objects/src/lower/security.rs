@@ -5,6 +5,8 @@ use super::values::{ValueParser, parse_go_bool, to_labels, to_name, to_object_ke
 use crate::object::{self, LabelSelector};
 use tracer_istio::mesh::facts::{self, Attribute, AttributeMatch, AuthorizationAction, Labels, MtlsMode, PolicyTarget};
 
+const PORTS: &str = "spec.portLevelMtls";
+
 pub(super) fn lower_peer_authentication(
     policy: &object::PeerAuthentication,
     values: &mut ValueParser,
@@ -13,7 +15,7 @@ pub(super) fn lower_peer_authentication(
     let object::PeerAuthenticationSpec { selector, mtls, port_level_mtls } = spec;
     let port_level = port_level_mtls.iter().filter_map(|(port, mtls)| {
         let mode = parse_mtls_mode(&format!("spec.portLevelMtls[{port}].mode"), mtls, values);
-        Some((values.parse_port("spec.portLevelMtls", port)?, mode))
+        Some((values.parse_port(PORTS, port)?, mode))
     });
     let mut policy = facts::PeerAuthentication {
         key: to_object_key(metadata),
@@ -23,8 +25,9 @@ pub(super) fn lower_peer_authentication(
         mode: parse_mtls_mode("spec.mtls.mode", mtls, values),
         created: values.parse_creation_time(metadata),
     };
-    for skipped in &metadata.unread {
-        mark_skipped_mode(&mut policy, &skipped.field, values);
+    let has_lost_port = policy.port_level.len() < port_level_mtls.len();
+    for field in metadata.unread.iter().map(|skipped| &*skipped.field).chain(has_lost_port.then_some(PORTS)) {
+        mark_skipped_mode(&mut policy, field, values);
     }
     policy
 }
@@ -34,7 +37,7 @@ fn mark_skipped_mode(policy: &mut facts::PeerAuthentication, field: &str, values
     match field.split('.').collect::<Vec<_>>()[..] {
         ["spec", "mtls", ..] => policy.mode = MtlsMode::Unknown,
         ["spec", "portLevelMtls", port, ..] => {
-            let Ok(port) = port.parse() else { return };
+            let Ok(port) = port.parse() else { return mark_skipped_mode(policy, PORTS, values) };
             let others = policy.port_level.iter().copied().filter(|(number, _)| *number != port);
             policy.port_level = others.chain([(port, MtlsMode::Unknown)]).collect();
             values.add_unread(format_args!("spec.portLevelMtls[{port}].mode"), "", "is unknown");

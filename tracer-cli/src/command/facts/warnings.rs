@@ -31,6 +31,8 @@ impl FactsWarnings {
                 FactsRemark::NoPorts(_) | FactsRemark::NoIp(_) => remarks.push(remark.clone()),
                 FactsRemark::Mistake(mistake @ Mistake { object, field, why, .. }) => {
                     self.add(locate_flaw(mistake), remark.to_string());
+                    // The simulation names a setting of Istio without the ConfigMap's key.
+                    let field = field.strip_prefix("data.mesh.").unwrap_or(field);
                     let words = if why.contains(WRONG_TYPE) {
                         format!("{object}: {field}{WRONG_TYPE}")
                     } else {

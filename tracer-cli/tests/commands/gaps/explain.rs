@@ -101,6 +101,8 @@ fn a_mode_of_the_wrong_type_is_not_inherited() {
         ("portLevelMtls: [8080]", true),
         ("portLevelMtls: {8080: DISABLE}", true),
         ("portLevelMtls: {8080: {mode: {}}}", true),
+        ("portLevelMtls: {http: {mode: DISABLE}}", true),
+        ("portLevelMtls: {http: DISABLE}", true),
         ("portLevelMtls: {9999: DISABLE}", false),
         ("mtls: {}", false),
     ] {

@@ -1,7 +1,7 @@
 //! Objects that seem to be off a call's path, because a list is misspelt or lacks its dash.
 
 use super::{istio, shop};
-use crate::impact::shop::{object, run_command};
+use crate::impact::shop::{namespace, object, run_command, workload};
 
 const WEB: &str = "--from shop/deploy/cart --to http://web.shop/";
 const OUTSIDE: &str = "--from shop/deploy/cart --to http://api.example.com/";
@@ -54,7 +54,75 @@ fn a_list_without_its_dash_is_a_gap() {
         istio("ServiceEntry", "odd", entry),
         object("gateway.networking.k8s.io/v1", "HTTPRoute", "odd", route),
     ] {
-        assert_gap(&shop(), &added.replace(['<', '>'], ""), OUTSIDE, true);
-        assert_gap(&shop(), &added.replace('<', "[").replace('>', "]"), OUTSIDE, false);
+        assert_gap_without_dash(&added, OUTSIDE);
+    }
+}
+
+/// Checks both spellings of a text in which each `<` and `>` stands for a bracket that may be missing.
+fn assert_gap_without_dash(added: &str, call: &str) {
+    assert_gap(&shop(), &added.replace(['<', '>'], ""), call, true);
+    assert_gap(&shop(), &added.replace('<', "[").replace('>', "]"), call, false);
+}
+
+#[test]
+fn lost_parts_of_a_route_for_tcp_are_a_gap() {
+    let service = "{clusterIP: 10.96.0.9, selector: {app: web}, ports: [{name: tcp, port: 5432, targetPort: http}]}";
+    let (service, call) = (object("v1", "Service", "db", service), "--from shop/deploy/cart --to tcp://db.shop:5432");
+    let added = routes("shop", "odd", "{hosts: [db], tcp: [{route: <{destination: {host: db}}>}]}") + &service;
+    assert_gap_without_dash(&added, call);
+    let misspelt = added.replace('<', "[").replace('>', "]").replace("route:", "rout:");
+    assert_gap(&shop(), &misspelt, call, true);
+    assert_gap(&shop(), &misspelt, WEB, false);
+    let route =
+        "{parentRefs: [{group: '', kind: Service, name: db}], rules: <{backendRefs: [{name: db, port: 5432}]}>}";
+    assert_gap_without_dash(&(object("gateway.networking.k8s.io/v1alpha2", "TCPRoute", "odd", route) + &service), call);
+}
+
+#[test]
+fn lost_rules_and_patches_are_a_gap() {
+    let route =
+        "{parentRefs: [{group: '', kind: Service, name: web}], rules: <{backendRefs: [{name: web, port: 80}]}>}";
+    assert_gap_without_dash(&object("gateway.networking.k8s.io/v1", "GRPCRoute", "odd", route), WEB);
+    let filter = "{configPatches: <{applyTo: BOOTSTRAP}>}";
+    assert_gap_without_dash(&object("networking.istio.io/v1alpha3", "EnvoyFilter", "odd", filter), WEB);
+}
+
+#[test]
+fn an_exported_object_is_a_gap_of_other_namespaces() {
+    let entry = "{hosts: [api.example.com], resolution: DNS, ports: <{name: http, number: 80, protocol: HTTP}>}";
+    let route = "{parentRefs: [{name: edge, namespace: edge}], hostnames: <api.example.com>}";
+    for added in [
+        istio("ServiceEntry", "odd", entry),
+        routes("shop", "odd", "{hosts: [api.example.com], gateways: [edge/edge], http: <ROUTE>}"),
+        object("gateway.networking.k8s.io/v1", "HTTPRoute", "odd", route),
+    ] {
+        let added = added.replace("namespace: shop", "namespace: other");
+        assert_gap_without_dash(&added, OUTSIDE);
+        let private = added.replace("{hosts:", "{exportTo: [.], hosts:").replace(", namespace: edge", "");
+        assert_gap(&shop(), &private.replace(['<', '>'], ""), OUTSIDE, false);
+    }
+}
+
+#[test]
+fn lost_labels_and_annotations_are_a_gap_of_their_namespace() {
+    let client = namespace("odd", "istio-injection: enabled")
+        + &workload("Deployment", "client", "client").replace("namespace: shop", "namespace: odd");
+    let labels = "labels: {istio-injection: enabled}";
+    let template = "template: {metadata: {";
+    for (right, wrong, is_gap) in [
+        (labels, "labels: [{istio-injection: enabled}]", true),
+        (labels, "lables: {istio-injection: enabled}", true),
+        (labels, "labels: {istio-injection: enabled, team: '{{ .Values.team }}'}", false),
+        (template, "template: {metadata: {anotations: {sidecar.istio.io/inject: 'false'}, ", true),
+        (template, "template: {annotations: {sidecar.istio.io/inject: 'false'}, metadata: {", true),
+        (template, "template: {metadata: {annotations: {team: shop}, ", false),
+    ] {
+        assert!(client.contains(right), "{client}");
+        let facts = shop() + &client.replace(right, wrong);
+        for (from, is_expected) in [("odd/deploy/client", is_gap), ("shop/deploy/cart", false)] {
+            let args = format!("explain --facts facts.yaml --from {from} --to http://web.shop/");
+            let printed = run_command(&[("facts.yaml", facts.as_bytes())], &args);
+            assert_eq!(printed.out.contains("gap (unknown-field)"), is_expected, "{wrong}\n{}", printed.out);
+        }
     }
 }

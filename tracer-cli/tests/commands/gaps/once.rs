@@ -1,6 +1,6 @@
 //! Tests that each assumption and gap is printed once, and that a client prints no time stamps.
 
-use super::{CALL, explain, impact, istio, shop};
+use super::{CALL, explain, impact, istio, shop, shop_with};
 use crate::impact::shop::{Printed, mtls, run_command, service, workload};
 
 /// The commands that read facts, without `--facts` and `-o`.
@@ -74,6 +74,16 @@ fn a_warning_adds_only_the_line_and_the_correction_to_a_gap() {
     let printed = ask(&(istio("VirtualService", "odd", "{hosts: [web], htp: []}") + &shop()), COMMANDS[0]);
     assert_eq!(count_mentions(&printed, "spec.htp"), [1, 0], "{}", printed.out);
     assert_eq!(printed.errors, "warning: facts.yaml:5: to close the gap of VirtualService shop/odd, write http\n");
+}
+
+#[test]
+fn a_mistake_in_the_mesh_configuration_is_printed_once() {
+    for (mesh, text) in [("REGISTRY_ONLY", "has the wrong type"), ("{mod: REGISTRY_ONLY}", "outboundTrafficPolicy.mod")]
+    {
+        let facts = shop_with(&format!("outboundTrafficPolicy: {mesh}"));
+        let printed = ask(&facts, "explain --from shop/deploy/cart --to http://api.example.com/");
+        assert_eq!(count_mentions(&printed, text), [1, 0], "{}{}", printed.out, printed.errors);
+    }
 }
 
 #[test]
