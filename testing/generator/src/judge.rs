@@ -136,6 +136,8 @@ pub fn grade_answer(call: &Call, truth: &Truth, answer: &Value) -> Grade {
     }
 }
 
+const DENIALS: [&str; 2] = ["authorization-denied", "ambient-policy-denied"];
+
 /// An outcome that differs from the truth.
 struct Mismatch<'a> {
     outcome: &'a Value,
@@ -149,7 +151,7 @@ impl Mismatch<'_> {
     /// answer, such as `version`, explains nothing.
     fn is_explained_by(&self, code: &str) -> bool {
         match code {
-            "policies" => self.differs_in(&["authorization-denied", "ambient-policy-denied"]),
+            "policies" => self.differs_in(&DENIALS) && self.has_true_route(),
             // Of a case's facts, only the contents of Secrets are missing.
             "facts" => self.differs_in(&[HANDSHAKE]),
             "server" => self.differs_in(&["grpc-over-http1"]),
@@ -164,6 +166,20 @@ impl Mismatch<'_> {
         let claimed = text(&self.outcome["reason"]);
         !self.true_reasons.contains(&claimed)
             && reasons.iter().any(|reason| *reason == claimed || self.true_reasons.contains(reason))
+    }
+
+    /// Returns whether the outcome forwards the call as the gateways did, as far as neither side denies it before.
+    fn has_true_route(&self) -> bool {
+        let passages = items(&self.outcome["gateways"]);
+        let is_denied = DENIALS.contains(&text(&self.outcome["reason"]));
+        let mut forwarded = self.truth.gateway_lines().filter(|line| line.upstream.is_some() && !line.is_denial());
+        forwarded.all(|line| {
+            let passage = passages.iter().find(|passage| passage["pod"] == line.pod);
+            match passage.map(|passage| &passage["hop"]).filter(|hop| !hop.is_null()) {
+                Some(hop) => self.truth.has_waypoint() || hop["cluster"].as_str() == line.cluster.as_deref(),
+                None => is_denied,
+            }
+        })
     }
 
     /// Returns whether the outcome delivers the call to a gateway that got it, and claims nothing beyond.

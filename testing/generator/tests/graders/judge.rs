@@ -68,10 +68,20 @@ fn only_a_gap_about_the_mistake_excuses_it() {
     let (_, delivered) = make_call("http", true);
     let mut denied = unrouted.clone();
     denied.log[0].details = Some("rbac_access_denied".to_owned());
+    let mut denied_later = delivered.clone();
+    denied_later.signature = None;
+    let denial = json!({ "role": "destination-proxy", "pod": "shop/web", "port": 80, "status": 403,
+        "details": "rbac_access_denied" });
+    denied_later.log.push(serde_json::from_value(denial).unwrap());
+    let mut misrouted = make_answer(true);
+    replace_value(&mut misrouted, "/gateways/0/hop/cluster", json!("other"));
     let rejected = |reason: &str| json!({ "class": "rejected", "reason": reason });
     let stopped = |pod: &str| json!({ "class": "mesh-routed", "gateways": [{ "pod": pod, "port": 8080 }] });
     for (truth, mut answer, excuse) in [
         (&denied, make_answer(true), Some("policies")),
+        (&denied_later, make_answer(true), Some("policies")),
+        (&denied_later, make_answer(false), None),
+        (&denied_later, misrouted, None),
         (&delivered, rejected("authorization-denied"), Some("policies")),
         (&delivered, rejected("gateway-handshake-failed"), Some("facts")),
         (&delivered, rejected("grpc-over-http1"), Some("server")),
@@ -83,11 +93,14 @@ fn only_a_gap_about_the_mistake_excuses_it() {
         // The policy's decision is right, but the reply is missing.
         (&denied, rejected("authorization-denied"), None),
     ] {
-        for code in ["policies", "facts", "server", "waypoint", "gateway", "version", "extension"] {
+        for code in
+            ["policies", "facts", "server", "waypoint", "gateway", "limit", "open-outcome", "version", "extension"]
+        {
             answer["gaps"] = json!([{ "code": code }]);
             let grade = grade_answer(&call, truth, &answer);
             assert_ne!(grade, Grade::Agrees);
-            assert_eq!(matches!(grade, Grade::Gap(_)), excuse == Some(code), "{answer}: {grade:?}");
+            let kind = if matches!(code, "limit" | "open-outcome") { "gateway" } else { code };
+            assert_eq!(matches!(grade, Grade::Gap(_)), excuse == Some(kind), "{answer}: {grade:?}");
         }
     }
 }
