@@ -36,6 +36,7 @@ async fn the_readme_leads_to_four_classes_in_prometheus() {
     let installation = Installation::follow_readme(&kubectl);
     let images = kubectl.run(&["get", "pods", "--namespace=mesh-tracer", "-o=jsonpath={..containerStatuses[*].image}"]);
     assert_eq!(images, format!("{0} {0}", pushed_image()));
+    commands_work_in_the_pod(&kubectl);
     let prometheus = start_prometheus(&kubectl);
 
     for [class, id, client, server] in CALLS {
@@ -53,6 +54,19 @@ async fn the_readme_leads_to_four_classes_in_prometheus() {
     let kinds = "namespaces,clusterroles,clusterrolebindings,roles,rolebindings,pods";
     let objects = kubectl.run(&["get", kinds, "--all-namespaces", "--output=name"]);
     assert!(!objects.contains("mesh-tracer"), "{objects}");
+}
+
+/// Runs the commands that need a node or a daemon with the program of the image.
+fn commands_work_in_the_pod(kubectl: &Kubectl<'_>) {
+    let pod = kubectl.pod("mesh-tracer", "mesh-tracer", 1);
+    for (command, text) in [
+        (&["version"][..], env!("CARGO_PKG_VERSION")),
+        (&["status"], "node1"),
+        (&["check", "--cgroup=/host/cgroup"], " hook "),
+    ] {
+        let output = kubectl.exec(&pod, &[&["mesh-tracer"], command].concat());
+        assert!(output.contains(text), "{command:?}:\n{output}");
+    }
 }
 
 /// Starts a Prometheus with the rights and the scrape job of the manual. Returns when it scrapes both daemons.

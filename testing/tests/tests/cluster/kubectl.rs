@@ -17,6 +17,9 @@ use tracer_lab::cluster::{Cluster, REGISTRY_ADDRESS};
 
 use crate::pages::documented_commands;
 
+/// The tag of the pushed image. It differs from the version, so that a command fails if it drops the tag.
+const PUSHED_TAG: &str = "pushed";
+
 /// The clients of a cluster, with assertions instead of errors.
 pub(crate) struct Kubectl<'c> {
     cluster: &'c Cluster,
@@ -150,7 +153,7 @@ impl<'c> Kubectl<'c> {
         let path_to_root = "../".repeat(folder.canonicalize().unwrap().components().count() - 1);
         let overlays = crate::crate_path("../../manifests/overlays").canonicalize().unwrap();
         let text = format!(
-            "resources: [{path_to_root}{}/{name}]\nimages: [{{name: mesh-tracer, newName: '{REGISTRY_ADDRESS}/mesh-tracer'}}]\n",
+            "resources: [{path_to_root}{}/{name}]\nimages: [{{name: mesh-tracer, newName: '{REGISTRY_ADDRESS}/mesh-tracer', newTag: {PUSHED_TAG}}}]\n",
             overlays.display().to_string().trim_start_matches('/')
         );
         fs::write(folder.join("kustomization.yaml"), text).unwrap();
@@ -264,7 +267,7 @@ fn image_path() -> PathBuf {
 
 /// Returns the name of that image in the cluster's registry.
 pub(crate) fn pushed_image() -> String {
-    format!("{REGISTRY_ADDRESS}/mesh-tracer:{}", env!("CARGO_PKG_VERSION"))
+    format!("{REGISTRY_ADDRESS}/mesh-tracer:{PUSHED_TAG}")
 }
 
 /// Returns the process ids of all daemons on this machine.
