@@ -19,7 +19,6 @@ jobs:
     - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
       with:
         persist-credentials: false
-        fetch-depth: 0 # `cargo install --git` cannot read a shallow clone
     - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
     - run: .ci/run
     - run: .ci/run --only image,probes,vm

@@ -45,7 +45,6 @@ jobs:
     - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
       with:
         persist-credentials: false
-        fetch-depth: 0 # `cargo install --git` cannot read a shallow clone
     - name: Make room for a real Istio
       run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
     - name: Get Go
@@ -63,3 +62,15 @@ jobs:
         git config --global --add safe.directory '*'
         PATH="/tools/go/bin:$PATH" .ci/run --only "$PART" </dev/null
         EOF
+
+  dockerfile:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    permissions:
+      contents: read
+    steps:
+    - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
+      with:
+        persist-credentials: false
+    - run: docker build --tag mesh-tracer .
+    - run: docker run --rm mesh-tracer --version

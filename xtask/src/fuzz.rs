@@ -13,6 +13,9 @@ use crate::workspace::Workspace;
 
 const FOLDER: &str = "testing/fuzz";
 
+/// A run of fewer seconds for each target takes less time than the optimization of the largest crates.
+const MIN_OPTIMIZED_SECONDS: u32 = 60;
+
 /// Runs each fuzz target for `seconds`. If `selected` names a target, runs only that target. Failing inputs are kept in
 /// `testing/fuzz/artifacts`, and the corpus in `testing/fuzz/corpus`.
 pub(crate) fn fuzz_decoders(workspace: &Workspace, seconds: u32, selected: Option<&str>) -> Result<Tally> {
@@ -26,7 +29,7 @@ pub(crate) fn fuzz_decoders(workspace: &Workspace, seconds: u32, selected: Optio
     }
     let mut tally = Tally::default();
     tally.run_item("build of the fuzz targets", || {
-        shell::run(&mut cargo_fuzz(workspace, "build")).map(|()| String::new())
+        shell::run(&mut cargo_fuzz(workspace, "build", seconds)).map(|()| String::new())
     });
     if tally.failed > 0 {
         return Ok(tally);
@@ -38,7 +41,7 @@ pub(crate) fn fuzz_decoders(workspace: &Workspace, seconds: u32, selected: Optio
 }
 
 fn run_fuzz_target(workspace: &Workspace, target: &str, seconds: u32) -> Result<String> {
-    let mut cargo = cargo_fuzz(workspace, "run");
+    let mut cargo = cargo_fuzz(workspace, "run", seconds);
     cargo.args([target, "--"]);
     // The fuzzer tries inputs of up to 4 KiB, which is longer than any event of the probes. The run fails if the target
     // uses more than 512 MB of memory, or more than 5 s for one input.
@@ -51,10 +54,14 @@ fn run_fuzz_target(workspace: &Workspace, target: &str, seconds: u32) -> Result<
 /// Returns a `cargo fuzz` command. It uses no sanitizer, because a sanitizer looks for memory errors,
 /// and the fuzzed decoders have no unsafe code that could cause them. Without a sanitizer, the fuzzer still detects
 /// panics, excessive memory use and timeouts.
-fn cargo_fuzz(workspace: &Workspace, subcommand: &str) -> Command {
+fn cargo_fuzz(workspace: &Workspace, subcommand: &str, seconds: u32) -> Command {
     let mut cargo = workspace.cargo(&[&format!("+{FUZZ_TOOLCHAIN}"), "fuzz"]);
     let folder = workspace.root().join(FOLDER);
-    cargo.current_dir(&folder).args([subcommand, "--fuzz-dir"]).arg(&folder);
+    if seconds < MIN_OPTIMIZED_SECONDS {
+        // The settings in this folder turn that optimization off.
+        cargo.current_dir(&folder);
+    }
+    cargo.args([subcommand, "--fuzz-dir"]).arg(&folder);
     cargo.args(["--sanitizer", "none", "--features", "libfuzzer"]);
     cargo
 }

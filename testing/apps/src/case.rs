@@ -119,7 +119,7 @@ impl System {
         let answer = app.ask_why(self.workload, since)?;
         app.cut_tape(moment, self.workload, since)?;
         ensure!(!answer.contains("no problems"), "{moment}: the system is broken, but `why` finds no problems");
-        let lines = answer.lines().count() - find_commands(&answer).lines().count();
+        let lines = answer.lines().count() - find_commands(&answer).join("\n").lines().count();
         ensure!(lines <= SCREEN_LINES, "{moment}: `why` has {lines} lines beside its commands");
         Ok(answer)
     }

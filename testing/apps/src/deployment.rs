@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use tracer_failure_tests::cluster::{TestCluster, create_empty_folder};
 use tracer_failure_tests::tapes::TapePart;
-use tracer_harness::kubectl::Kubectl;
+use tracer_harness::kubectl::{Kubectl, chain_commands};
 use tracer_system::clock;
 
 /// The file beside a tape with the subject and the times of the question that was asked at the tape's end.
@@ -133,7 +133,7 @@ impl<'a> AppDeployment<'a> {
     pub(crate) fn follow_advice(&self, answer: &str) -> Result<bool> {
         let commands = find_commands(answer);
         if !commands.is_empty() {
-            self.kubectl.paste(&commands)?;
+            self.kubectl.paste(&chain_commands(&commands))?;
         }
         Ok(!commands.is_empty())
     }
@@ -158,14 +158,16 @@ impl Drop for AppDeployment<'_> {
 }
 
 /// Returns the lines that begin with `kubectl`, with their here-documents.
-pub(crate) fn find_commands(answer: &str) -> String {
-    let mut is_in_document = false;
-    let is_command = |line: &&str| {
-        let is_kept = is_in_document || line.starts_with("kubectl ");
-        is_in_document = if is_in_document { *line != "EOF" } else { is_kept && line.ends_with("<<'EOF'") };
-        is_kept
-    };
-    answer.lines().filter(is_command).flat_map(|line| [line, "\n"]).collect()
+pub(crate) fn find_commands(answer: &str) -> Vec<String> {
+    let (mut lines, mut commands) = (answer.lines(), Vec::new());
+    while let Some(first) = lines.find(|line| line.starts_with("kubectl ")) {
+        let mut command = vec![first];
+        if first.ends_with("<<'EOF'") {
+            command.extend(lines.by_ref().take_while(|line| *line != "EOF").chain(["EOF"]));
+        }
+        commands.push(command.join("\n"));
+    }
+    commands
 }
 
 #[cfg(test)]
@@ -174,7 +176,8 @@ mod tests {
 
     #[test]
     fn finds_commands_between_text() {
-        let commands = "kubectl create -f - <<'EOF'\nkind: Service\nEOF\nkubectl rollout restart deployment/a\n";
-        assert_eq!(find_commands(&format!("1. REJECTED\n   kubectl is needed\n{commands}Then ask again.")), commands);
+        let commands = ["kubectl create -f - <<'EOF'\nkind: Service\nEOF", "kubectl rollout restart deployment/a"];
+        let answer = format!("1. REJECTED\n   kubectl is needed\n{}\nThen ask again.", commands.join("\n"));
+        assert_eq!(find_commands(&answer), commands);
     }
 }

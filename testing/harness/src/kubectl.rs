@@ -1,5 +1,6 @@
 //! Runs kubectl, other clients of a cluster, and the commands that mesh-tracer prints.
 
+use std::borrow::Borrow;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::Write;
@@ -159,6 +160,10 @@ pub fn join_commands(answer: &Value) -> Result<String> {
     let commands = answer["commands"].as_array().filter(|commands| !commands.is_empty());
     let commands = commands.with_context(|| format!("the answer has no commands: {answer}"))?;
     let lines: Option<Vec<_>> = commands.iter().map(Value::as_str).collect();
-    // `sh -e` goes on after a failure on the left of `&&`.
-    Ok(lines.context("a command is no string")?.join("\n[ $? = 0 ]\n"))
+    Ok(chain_commands(&lines.context("a command is no string")?))
+}
+
+/// Returns a script that ends at the first command that fails. `sh -e` alone goes on after a failure on the left of `&&`.
+pub fn chain_commands(commands: &[impl Borrow<str>]) -> String {
+    commands.join("\n[ $? = 0 ]\n")
 }

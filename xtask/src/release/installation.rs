@@ -17,7 +17,7 @@ use crate::workspace::Workspace;
 /// The maximum number of polls until the journal has the connection. There are two polls a second.
 const MAX_POLLS: u32 = 60;
 
-/// Installs the last commit with `cargo install --git`, and the working tree from the files of `cargo package`.
+/// Installs the working tree with `cargo install --git`, and from the files of `cargo package`.
 pub(crate) fn test_installation(workspace: &Workspace) -> Result<()> {
     // The folder is outside the checkout, so that cargo finds neither the workspace nor its settings.
     let folder = std::env::temp_dir().join(format!("mesh-tracer-installation-{}", std::process::id()));
@@ -28,7 +28,14 @@ pub(crate) fn test_installation(workspace: &Workspace) -> Result<()> {
 
 fn install_from_git(workspace: &Workspace, folder: &Path) -> Result<()> {
     create_empty_folder(folder)?;
-    let url = format!("file://{}", workspace.root().display());
+    // The result of this part counts for the current files, so they get a commit in a repository of their own.
+    let repository = folder.join("repository");
+    for args in [&["init", "--quiet"][..], &["add", "--all"], &["commit", "--quiet", "--message=snapshot"]] {
+        let mut git = Command::new("git");
+        git.env("GIT_DIR", &repository).env("GIT_WORK_TREE", workspace.root()).env("GIT_CONFIG_GLOBAL", "/dev/null");
+        shell::run(git.args(["-c", "user.name=test", "-c", "user.email=test@example.com"]).args(args))?;
+    }
+    let url = format!("file://{}", repository.display());
     shell::run(cargo_install(workspace, folder)?.args(UNOPTIMIZED).args(["--git", &url, "mesh-tracer"]))?;
     trace_connection(workspace, &folder.join("bin"))
 }
