@@ -31,6 +31,10 @@ pub(super) fn check_reporters(mesh: &IstioMesh<'_>, answers: &HashMap<String, Cl
     for record in &records {
         let node_of = |end: &Value| {
             let is_end = |pod: &&Value| {
+                // A new sidecar calls istiod at once, and a busy kubelet reports the pod's address only later.
+                if end["pod_unknown"] == "pod-not-seen-yet" {
+                    return pod["status"]["podIP"] == end["ip"];
+                }
                 pod["metadata"]["namespace"] == end["namespace"] && pod["metadata"]["name"] == end["pod"]
             };
             pods.iter().find(is_end).map(|pod| &pod["spec"]["nodeName"])
