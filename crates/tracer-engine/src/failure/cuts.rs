@@ -130,14 +130,19 @@ pub(super) fn drained(case: &Case<'_>) -> Option<Finding> {
     // Without a close of the client's own, the proxy's connection shows the age of the one that ended.
     let ending = case.seen.ending.or_else(|| upstream(Side::Server).next()?.clue.ending);
     let outbound = ListenerSide::Outbound { services: &case.limits.services };
+    let behind =
+        |related: Related<'_>| Some(at_server(related.server, opened(related.clue.ending))?.shown_by(Some(related)));
+    // A busy proxy sends its FIN well after its `close_notify`, so the FIN of the client's proxy can be the first one.
+    let is_stream = case.seen.ending.is_some_and(|ending| !ending.is_http());
     upstream(Side::Server)
         .chain(case.closes(LegKind::Local))
-        .find_map(|related| Some(at_server(related.server, opened(related.clue.ending))?.shown_by(Some(related))))
+        .find_map(behind)
         .or_else(|| at_server(case.called_pod, opened(ending)))
         .or_else(|| {
             let own = upstream(Side::Client).next()?;
             Some(find(case.client?, outbound, Component::SourceProxy, opened(case.seen.ending))?.shown_by(Some(own)))
         })
+        .or_else(|| upstream(Side::Client).filter(|_| is_stream).find_map(behind))
 }
 
 pub(super) fn idle_timeout(case: &Case<'_>) -> Option<Finding> {
@@ -153,14 +158,16 @@ pub(super) fn idle_timeout(case: &Case<'_>) -> Option<Finding> {
     }
     let server = upstream.and_then(|related| related.server).or(case.called_pod);
     let at_server = server.and_then(|pod| limits::proxy_idle_timeout(case.known.index, pod));
-    let settings = [&case.limits.tcp_idle_timeout, &case.limits.http_idle_timeout, &at_server];
-    let setting = match settings.into_iter().flatten().find(|setting| has_expired(setting.value, ending.idle)) {
+    let is_due = |setting: &&Setting<Duration>| has_expired(setting.value, ending.idle);
+    let at_client = [&case.limits.tcp_idle_timeout, &case.limits.http_idle_timeout].into_iter().flatten().find(is_due);
+    let setting = match at_client.or(at_server.as_ref().filter(is_due)) {
         Some(Setting { value, source }) => format!("An `idleTimeout` of {} is set in {source}.", Time(*value)),
         None if has_expired(DEFAULT_IDLE_TIMEOUT, ending.idle) => "That is Envoy's default of one hour.".to_owned(),
         None => return None,
     };
-    let is_by_server =
-        upstream.is_some_and(|related| matches!(related.clue.kind, ClueKind::Ended { by: Side::Server, .. }));
+    // The server's FIN can overtake that of the client's proxy, in answer to its `close_notify`.
+    let is_by_server = at_client.is_none()
+        && upstream.is_some_and(|related| matches!(related.clue.kind, ClueKind::Ended { by: Side::Server, .. }));
     let by = if case.is_by_sidecar() && !is_by_server { Component::SourceProxy } else { Component::DestinationProxy };
     let idle = format!("The connection had been idle for {}.", Time(ending.idle));
     Some(Finding::new(Reason::ProxyIdleTimeout, by).shown_by(upstream).say(idle).say(setting))

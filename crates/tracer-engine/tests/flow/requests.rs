@@ -8,6 +8,7 @@ mod first;
 mod no_answer;
 mod purposes;
 mod replies;
+mod streams;
 mod traps;
 
 use crate::lab::{Cluster, Lab, endpoint, flows, ip, key};
