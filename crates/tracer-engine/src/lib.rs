@@ -244,11 +244,16 @@ impl Engine {
     pub fn handle(&mut self, input: Input, emit: &mut impl FnMut(Record)) {
         // Between two inputs, the daemon reads the index too, for example to answer a question. A tape lacks these
         // look-ups, so they must neither add to the engine's requests nor take any away.
-        self.index.take_requests();
+        if self.index.has_requests() {
+            self.index.take_requests();
+        }
         self.apply_input(input, emit);
-        self.missing_facts.defer(self.index.take_requests());
+        if self.index.has_requests() {
+            self.missing_facts.defer(self.index.take_requests());
+        }
     }
 
+    #[inline]
     fn apply_input(&mut self, input: Input, emit: &mut impl FnMut(Record)) {
         match input {
             Input::Socket(mut event) => {

@@ -37,9 +37,7 @@ struct RequestedFact {
 
 impl MissingFacts {
     pub(crate) fn defer(&mut self, missing: BTreeSet<FactRequest>) {
-        if !missing.is_empty() {
-            self.deferred.extend(missing.into_iter().take(MAX_DEFERRED - self.deferred.len()));
-        }
+        self.deferred.extend(missing.into_iter().take(MAX_DEFERRED - self.deferred.len()));
     }
 
     pub(crate) fn take_deferred(&mut self) -> BTreeSet<FactRequest> {

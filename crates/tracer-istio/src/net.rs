@@ -77,6 +77,7 @@ pub struct SocketOrigin {
 }
 
 impl Endpoint {
+    #[inline]
     pub fn new(ip: IpAddr, port: u16) -> Self {
         Self { ip: ip.to_canonical(), port }
     }

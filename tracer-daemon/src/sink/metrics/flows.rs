@@ -85,6 +85,7 @@ pub struct FlowMetrics {
     recent: RecentSeries,
     known_connect: SeriesList<(Reporter, Class), Histogram>,
     known_open: SeriesList<(Reporter, Class), Gauge>,
+    known_resets: SeriesList<ResetLabels, Counter>,
     /// The counters of sent and of received bytes.
     known_bytes: SeriesList<(Reporter, Class), [Counter; 2]>,
     /// The key is the number of the end, and the result.
@@ -185,6 +186,7 @@ impl FlowMetrics {
             recent: RecentSeries::default(),
             known_connect: SeriesList::default(),
             known_open: SeriesList::default(),
+            known_resets: SeriesList::default(),
             known_bytes: SeriesList::default(),
             known_attributions: SeriesList::default(),
             expired: Ktime::default(),
@@ -283,7 +285,8 @@ impl FlowMetrics {
         }
         for leg in &record.legs {
             if let Some(by) = leg.reset_by {
-                self.resets.get_or_create(&ResetLabels { direction: by.code(), leg: leg.kind.code(), reason }).inc();
+                let labels = ResetLabels { direction: by.code(), leg: leg.kind.code(), reason };
+                self.known_resets.find_or_add(labels.clone(), || self.resets.get_or_create_owned(&labels)).inc();
             }
         }
         for (number, (end, party)) in

@@ -138,6 +138,12 @@ impl Index {
         self.known_part = Some(KnownPart::new(own_node));
     }
 
+    /// Returns whether `take_requests` would return any. This is cheap enough for each event.
+    #[inline]
+    pub fn has_requests(&self) -> bool {
+        self.known_part.as_ref().is_some_and(|known| !known.requests.borrow().is_empty())
+    }
+
     /// Returns the unknown facts that look-ups have needed since the last call.
     pub fn take_requests(&self) -> BTreeSet<FactRequest> {
         self.known_part.as_ref().map(|known| known.requests.take()).unwrap_or_default()
