@@ -5,7 +5,7 @@
 
 mod check;
 
-pub(crate) use check::{Finding, check_object};
+pub(crate) use check::{Finding, check_object, is_similar};
 
 use crate::yaml::{self, Content, Node};
 use serde_json::{Map, Value};

@@ -165,8 +165,9 @@ pub(super) fn idle_timeout(case: &Case<'_>) -> Option<Finding> {
         None if has_expired(DEFAULT_IDLE_TIMEOUT, ending.idle) => "That is Envoy's default of one hour.".to_owned(),
         None => return None,
     };
-    // The server's FIN can overtake that of the client's proxy, in answer to its `close_notify`.
-    let is_by_server = at_client.is_none()
+    // On a stream, the server's FIN can overtake that of the client's proxy, in answer to its `close_notify`.
+    let is_stream = case.seen.ending.is_some_and(|ending| !ending.is_http());
+    let is_by_server = !(is_stream && at_client.is_some())
         && upstream.is_some_and(|related| matches!(related.clue.kind, ClueKind::Ended { by: Side::Server, .. }));
     let by = if case.is_by_sidecar() && !is_by_server { Component::SourceProxy } else { Component::DestinationProxy };
     let idle = format!("The connection had been idle for {}.", Time(ending.idle));

@@ -325,7 +325,7 @@ fn find_similar<'k>(wrong: &str, names: impl Iterator<Item = &'k str>) -> Option
     names.filter(|name| is_similar(wrong, name)).min_by_key(|name| count_edits(wrong, name))
 }
 
-fn is_similar(wrong: &str, name: &str) -> bool {
+pub(crate) fn is_similar(wrong: &str, name: &str) -> bool {
     let letters = |text: &str| text.chars().filter(|c| !matches!(c, '_' | '-')).count();
     wrong.len() <= 2 * name.len()
         && letters(wrong).abs_diff(letters(name)) <= 2

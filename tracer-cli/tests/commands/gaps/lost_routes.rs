@@ -116,6 +116,10 @@ fn lost_labels_and_annotations_are_a_gap_of_their_namespace() {
         (template, "template: {metadata: {anotations: {sidecar.istio.io/inject: 'false'}, ", true),
         (template, "template: {annotations: {sidecar.istio.io/inject: 'false'}, metadata: {", true),
         (template, "template: {metadata: {annotations: {team: shop}, ", false),
+        (template, "template: {restartPolicy: Always, metadata: {", false),
+        (labels, "annotations: {labels: {istio-injection: enabled}}", true),
+        (labels, "labels: {istio-injection: enabled}, anotations: {team: shop}", false),
+        ("serviceAccountName:", "annotations: {sidecar.istio.io/inject: 'false'}, serviceAccountName:", true),
     ] {
         assert!(client.contains(right), "{client}");
         let facts = shop() + &client.replace(right, wrong);
@@ -124,5 +128,24 @@ fn lost_labels_and_annotations_are_a_gap_of_their_namespace() {
             let printed = run_command(&[("facts.yaml", facts.as_bytes())], &args);
             assert_eq!(printed.out.contains("gap (unknown-field)"), is_expected, "{wrong}\n{}", printed.out);
         }
+    }
+}
+
+#[test]
+fn a_mistake_is_a_gap_of_other_namespaces_only_if_it_can_hide_an_exported_object() {
+    let entry = |fields: &str| {
+        let spec = format!("{{hosts: [api.example.com], resolution: DNS, {fields}}}");
+        istio("ServiceEntry", "odd", &spec).replace("namespace: shop", "namespace: other")
+    };
+    for (added, is_gap) in [
+        (entry("port: [{name: http, number: 80}]"), true),
+        (entry("ports: [{name: http, port: 80}]"), true),
+        (entry("exportTo: [shop], port: []"), true),
+        (entry("exportTo: [other], port: []"), false),
+        (routes("other", "odd", "{host: [HOST], http: [ROUTE]}"), true),
+        (routes("other", "odd", "{timeout: 3s, http: [ROUTE]}"), false),
+        (routes("other", "odd", "{hosts: [stock], http: [ROUTE]}") + "labels: {team: other}\n", false),
+    ] {
+        assert_gap(&shop(), &added, OUTSIDE, is_gap);
     }
 }
