@@ -10,7 +10,7 @@ use crate::truth::Truth;
 const TLS_GAPS: [&str; 2] = ["gateway-tls", "application-tls"];
 
 /// The share of the calls whose record may leave the verdict open.
-pub const MAX_OPEN_PERCENT: usize = 10;
+pub const MAX_OPEN_PERCENT: usize = 3;
 
 /// Counts the records that leave the verdict open although their node could see how the call ended.
 #[derive(Clone, Copy, Default, Debug)]
@@ -87,7 +87,7 @@ pub fn grade_record(call: &Call, truth: &Truth, record: Option<&Value>, answer: 
         return if is_hidden { Grade::Gap("the answer is inside TLS".to_owned()) } else { Grade::Disagrees(remark) };
     }
     if is_rejected && !items(&answer["troubles"]).iter().any(|problem| problem["reason"] == reason) {
-        return Grade::Disagrees(format!("`why` does not list {reason}"));
+        return Grade::Disagrees(format!("`why` does not list {reason}, but answers {answer}"));
     }
     let is_sent = |status: u64| {
         let mut sent = truth.log.iter().map(|line| line.status).chain(truth.status);
