@@ -142,7 +142,10 @@ pub(super) fn drained(case: &Case<'_>) -> Option<Finding> {
             let own = upstream(Side::Client).next()?;
             Some(find(case.client?, outbound, Component::SourceProxy, opened(case.seen.ending))?.shown_by(Some(own)))
         })
-        .or_else(|| upstream(Side::Client).filter(|_| is_stream).find_map(behind))
+        // An idle timeout that is due explains the first FIN of the client's proxy better.
+        .or_else(|| {
+            upstream(Side::Client).filter(|_| is_stream).find_map(behind).filter(|_| idle_timeout(case).is_none())
+        })
 }
 
 pub(super) fn idle_timeout(case: &Case<'_>) -> Option<Finding> {

@@ -11,8 +11,14 @@ use tracer_istio::mesh::facts::{
 use tracer_istio::verdict::Reason;
 use tracer_istio::walk::outcome::Component;
 
-/// Cuts a stream some time `after` a new object, when it has been idle for 5 s. Returns the failures at the client's node.
-fn cut_stream(object: Fact, after: Duration, first_fin: FinSender) -> Vec<(Option<Reason>, Option<Component>)> {
+/// Cuts a stream some time `after` the `new` objects, when it has been idle for 5 s. Returns the failures at
+/// the client's node.
+fn cut_stream(
+    old: &[Fact],
+    new: &[Fact],
+    after: Duration,
+    first_fin: FinSender,
+) -> Vec<(Option<Reason>, Option<Component>)> {
     let pods = Cluster::new(&["istio-system", "shop"]).sidecar(CLIENT, "10.244.1.10").sidecar(SERVER, "10.244.1.20");
     let mut scene = Scene::of(pods.vip("shop/web", "10.96.0.5", &[("web-0", "10.244.1.20")], &[("tcp", 8080, 8080)]));
     let mut app = scene.lab.connect_captured(CLIENT, "10.96.0.5:8080");
@@ -23,7 +29,10 @@ fn cut_stream(object: Fact, after: Duration, first_fin: FinSender) -> Vec<(Optio
     scene.lab.wire.send(&mut app, Sender::Server, &payloads::OTHER);
     let opened = Some(scene.lab.wire.now);
     scene.lab.wire.advance(30 * SECOND);
-    scene.change(Duration::ZERO, object);
+    scene.lab.cluster.facts.extend_from_slice(old);
+    for object in new {
+        scene.change(Duration::ZERO, object.clone());
+    }
     scene.lab.wire.advance(after);
     let opaque = Dialogue { protocol: Protocol::Opaque, client: None, open_requests: 0, quiet: Millis(5000), ..RACE };
     let tls = Dialogue { protocol: Protocol::Tls, crossing: None, turn_bytes: 30, ..opaque };
@@ -44,17 +53,18 @@ fn cut_stream(object: Fact, after: Duration, first_fin: FinSender) -> Vec<(Optio
     scene.failures(&[CLIENT]).iter().map(|failure| (failure.verdict.reason, failure.ended_at)).collect()
 }
 
+fn policy() -> Fact {
+    let (key, action) = (key("shop/new"), AuthorizationAction::Deny);
+    let (targets, rules) = (Vec::new(), Vec::new());
+    Fact::AuthorizationPolicy(AuthorizationPolicy { key, selector: None, targets, action, dry_run: false, rules })
+}
+
 #[test]
 fn a_drain_ends_at_the_proxy_whose_listener_has_changed() {
-    let policy = || {
-        let (key, action) = (key("shop/new"), AuthorizationAction::Deny);
-        let (targets, rules) = (Vec::new(), Vec::new());
-        Fact::AuthorizationPolicy(AuthorizationPolicy { key, selector: None, targets, action, dry_run: false, rules })
-    };
     let drained = (Some(Reason::ListenerDrained), Some(Component::DestinationProxy));
     for first_fin in [FinSender::Peer, FinSender::This] {
-        assert_eq!(cut_stream(policy(), 45 * SECOND, first_fin), [drained], "{first_fin:?}");
-        assert_eq!(cut_stream(policy(), 20 * SECOND, first_fin), [], "{first_fin:?}");
+        assert_eq!(cut_stream(&[], &[policy()], 45 * SECOND, first_fin), [drained], "{first_fin:?}");
+        assert_eq!(cut_stream(&[], &[policy()], 20 * SECOND, first_fin), [], "{first_fin:?}");
     }
 }
 
@@ -75,7 +85,8 @@ fn an_idle_timeout_ends_at_the_proxy_that_has_it() {
     };
     let expired = (Some(Reason::ProxyIdleTimeout), Some(Component::SourceProxy));
     for first_fin in [FinSender::Peer, FinSender::This] {
-        assert_eq!(cut_stream(rule(5 * SECOND), 20 * SECOND, first_fin), [expired], "{first_fin:?}");
-        assert_eq!(cut_stream(rule(60 * SECOND), 20 * SECOND, first_fin), [], "{first_fin:?}");
+        assert_eq!(cut_stream(&[rule(5 * SECOND)], &[], 20 * SECOND, first_fin), [expired], "{first_fin:?}");
+        assert_eq!(cut_stream(&[rule(60 * SECOND)], &[], 20 * SECOND, first_fin), [], "{first_fin:?}");
     }
+    assert_eq!(cut_stream(&[rule(5 * SECOND)], &[policy()], 45 * SECOND, FinSender::This), [expired]);
 }
