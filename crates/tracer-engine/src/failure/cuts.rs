@@ -99,6 +99,10 @@ pub(super) fn drained(case: &Case<'_>) -> Option<Finding> {
     if closed_by_app(case).is_some() || case.seen.vantage == Vantage::Local {
         return None;
     }
+    // The first FIN of a stream does not show who ended it, and a due timer is better evidence than a change.
+    if is_stream(case) && idle_timeout(case).is_some() {
+        return None;
+    }
     let opened = |ending: Option<Ending>| ending?.opened;
     // A change drains only the connections that were open when the proxy got it.
     let find = |pod: &Arc<Pod>, side: ListenerSide<'_>, ended_at: Component, opened: Option<Ktime>| {
@@ -132,8 +136,6 @@ pub(super) fn drained(case: &Case<'_>) -> Option<Finding> {
     let outbound = ListenerSide::Outbound { services: &case.limits.services };
     let behind =
         |related: Related<'_>| Some(at_server(related.server, opened(related.clue.ending))?.shown_by(Some(related)));
-    // A busy proxy sends its FIN well after its `close_notify`, so the FIN of the client's proxy can be the first one.
-    let is_stream = case.seen.ending.is_some_and(|ending| !ending.is_http());
     upstream(Side::Server)
         .chain(case.closes(LegKind::Local))
         .find_map(behind)
@@ -142,10 +144,12 @@ pub(super) fn drained(case: &Case<'_>) -> Option<Finding> {
             let own = upstream(Side::Client).next()?;
             Some(find(case.client?, outbound, Component::SourceProxy, opened(case.seen.ending))?.shown_by(Some(own)))
         })
-        // An idle timeout that is due explains the first FIN of the client's proxy better.
-        .or_else(|| {
-            upstream(Side::Client).filter(|_| is_stream).find_map(behind).filter(|_| idle_timeout(case).is_none())
-        })
+        // A busy proxy sends its FIN well after its `close_notify`, so the FIN of the client's proxy can be the first.
+        .or_else(|| upstream(Side::Client).filter(|_| is_stream(case)).find_map(behind))
+}
+
+fn is_stream(case: &Case<'_>) -> bool {
+    case.seen.ending.is_some_and(|ending| !ending.is_http())
 }
 
 pub(super) fn idle_timeout(case: &Case<'_>) -> Option<Finding> {
@@ -162,15 +166,15 @@ pub(super) fn idle_timeout(case: &Case<'_>) -> Option<Finding> {
     let server = upstream.and_then(|related| related.server).or(case.called_pod);
     let at_server = server.and_then(|pod| limits::proxy_idle_timeout(case.known.index, pod));
     let is_due = |setting: &&Setting<Duration>| has_expired(setting.value, ending.idle);
-    let at_client = [&case.limits.tcp_idle_timeout, &case.limits.http_idle_timeout].into_iter().flatten().find(is_due);
+    let of_http = case.limits.http_idle_timeout.as_ref().filter(|_| !is_stream(case));
+    let at_client = case.limits.tcp_idle_timeout.iter().chain(of_http).find(is_due);
     let setting = match at_client.or(at_server.as_ref().filter(is_due)) {
         Some(Setting { value, source }) => format!("An `idleTimeout` of {} is set in {source}.", Time(*value)),
         None if has_expired(DEFAULT_IDLE_TIMEOUT, ending.idle) => "That is Envoy's default of one hour.".to_owned(),
         None => return None,
     };
     // On a stream, the server's FIN can overtake that of the client's proxy, in answer to its `close_notify`.
-    let is_stream = case.seen.ending.is_some_and(|ending| !ending.is_http());
-    let is_by_server = !(is_stream && at_client.is_some())
+    let is_by_server = !(is_stream(case) && at_client.is_some())
         && upstream.is_some_and(|related| matches!(related.clue.kind, ClueKind::Ended { by: Side::Server, .. }));
     let by = if case.is_by_sidecar() && !is_by_server { Component::SourceProxy } else { Component::DestinationProxy };
     let idle = format!("The connection had been idle for {}.", Time(ending.idle));

@@ -68,25 +68,36 @@ fn a_drain_ends_at_the_proxy_whose_listener_has_changed() {
     }
 }
 
+fn pool_rule(pool: ConnectionPool) -> Fact {
+    Fact::DestinationRule(DestinationRule {
+        key: key("shop/web"),
+        created: Timestamp(1),
+        host: "web".into(),
+        export_to: None,
+        workload_selector: None,
+        traffic_policy: Some(TrafficPolicy { pool: Some(Box::new(pool)), ..TrafficPolicy::default() }),
+        subsets: Vec::new(),
+        manager: None,
+    })
+}
+
 #[test]
 fn an_idle_timeout_ends_at_the_proxy_that_has_it() {
-    let rule = |timeout: Duration| {
-        let pool = ConnectionPool { tcp_idle_timeout: Some(timeout), ..ConnectionPool::default() };
-        Fact::DestinationRule(DestinationRule {
-            key: key("shop/web"),
-            created: Timestamp(1),
-            host: "web".into(),
-            export_to: None,
-            workload_selector: None,
-            traffic_policy: Some(TrafficPolicy { pool: Some(Box::new(pool)), ..TrafficPolicy::default() }),
-            subsets: Vec::new(),
-            manager: None,
-        })
-    };
+    let rule = |timeout| pool_rule(ConnectionPool { tcp_idle_timeout: Some(timeout), ..ConnectionPool::default() });
     let expired = (Some(Reason::ProxyIdleTimeout), Some(Component::SourceProxy));
     for first_fin in [FinSender::Peer, FinSender::This] {
         assert_eq!(cut_stream(&[rule(5 * SECOND)], &[], 20 * SECOND, first_fin), [expired], "{first_fin:?}");
         assert_eq!(cut_stream(&[rule(60 * SECOND)], &[], 20 * SECOND, first_fin), [], "{first_fin:?}");
+        assert_eq!(cut_stream(&[rule(5 * SECOND)], &[policy()], 45 * SECOND, first_fin), [expired], "{first_fin:?}");
     }
-    assert_eq!(cut_stream(&[rule(5 * SECOND)], &[policy()], 45 * SECOND, FinSender::This), [expired]);
+}
+
+#[test]
+fn the_idle_timeout_of_http_ends_no_stream() {
+    let rule = [pool_rule(ConnectionPool { http_idle_timeout: Some(5 * SECOND), ..ConnectionPool::default() })];
+    let drained = (Some(Reason::ListenerDrained), Some(Component::DestinationProxy));
+    for first_fin in [FinSender::Peer, FinSender::This] {
+        assert_eq!(cut_stream(&rule, &[], 20 * SECOND, first_fin), [], "{first_fin:?}");
+        assert_eq!(cut_stream(&rule, &[policy()], 45 * SECOND, first_fin), [drained], "{first_fin:?}");
+    }
 }
