@@ -14,15 +14,31 @@ pub(super) fn find_hiding_scope(object: &SourceObject, field: &str) -> Option<Hi
         "Namespace" => can_hide_enrolment(field).then(|| inside(object.name())),
         kind if derive::KINDS.contains(&kind) => can_hide_pod_metadata(kind, field).then(|| inside(object.namespace())),
         _ if !object.group().ends_with("istio.io") && !object.group().ends_with("networking.k8s.io") => None,
-        _ if field.starts_with("metadata.") => Some(HidingScope::Anywhere),
-        _ if lacks_target(object, field) && is_exported(object, field) => Some(HidingScope::Anywhere),
-        _ => (lacks_target(object, field) || !field.starts_with("spec.")).then(|| inside(object.namespace())),
+        // The object may be meant for another namespace.
+        _ if is_in_bare_metadata(field) || is_similar(field.trim_start_matches("spec."), "namespace") => {
+            Some(HidingScope::Anywhere)
+        }
+        _ if field.starts_with("spec.") && !lacks_target(object, field) => None,
+        _ if is_remark(field) && !lacks_target(object, field) => Some(inside(object.namespace())),
+        _ if is_exported(object, field) => Some(HidingScope::Anywhere),
+        _ => Some(inside(object.namespace())),
     }
 }
 
-/// Returns whether a Namespace may have lost a label that enrols its pods.
+/// Returns whether the field is among the labels or annotations, in their place or not, and is none of Istio's.
+fn is_remark(field: &str) -> bool {
+    let first = field.strip_prefix("metadata.").unwrap_or(field).split('.').next();
+    !field.contains("istio") && first.is_some_and(|key| ends_like(key, &["annotations", "labels"]))
+}
+
+/// Returns whether the field is in `metadata` and no remark: a name, a namespace, or a label without its indentation.
+fn is_in_bare_metadata(field: &str) -> bool {
+    field.starts_with("metadata.") && !is_remark(field)
+}
+
+/// Returns whether a Namespace may have lost a label that enrols its pods, or by which a selector finds it.
 fn can_hide_enrolment(field: &str) -> bool {
-    field.contains("istio") || ends_like(field, &["labels", "metadata"])
+    field.contains("istio") || ends_like(field, &["labels", "metadata"]) || is_in_bare_metadata(field)
 }
 
 /// Returns whether a pod may have lost its labels or annotations.
@@ -32,11 +48,8 @@ fn can_hide_pod_metadata(kind: &str, field: &str) -> bool {
         // The simulation reports the flaws of what is in its place.
         "metadata.labels" | "metadata.annotations" => false,
         _ if ends_like(path, &["annotations", "labels", "metadata"]) => true,
-        _ => {
-            path.contains("istio")
-                && !path.starts_with("metadata.labels.")
-                && !path.starts_with("metadata.annotations.")
-        }
+        _ if path.starts_with("metadata.labels.") || path.starts_with("metadata.annotations.") => false,
+        _ => path.contains("istio") || is_in_bare_metadata(path),
     })
 }
 
@@ -71,9 +84,17 @@ fn lacks_target(object: &SourceObject, field: &str) -> bool {
 fn is_exported(object: &SourceObject, field: &str) -> bool {
     let spec = &object.value["spec"];
     let is_other = |namespace: &Value| namespace.as_str().is_some_and(|name| name != "." && name != object.namespace());
+    let may_be_hosts =
+        ends_like(field, &["hosts"]) || field.rsplit('.').next().is_some_and(|key| key.starts_with("host"));
+    let is_delegate = spec.is_object() && spec["hosts"].is_null() && spec["gateways"].is_null() && !may_be_hosts;
+    let is_short = |host: &Value| host.as_str().is_some_and(|host| !host.contains(['.', '*']));
+    let is_local = spec["hosts"].as_array().is_some_and(|hosts| hosts.iter().all(is_short))
+        && spec["gateways"].is_null()
+        && !may_be_hosts
+        && !ends_like(field, &["gateways"]);
     match object.kind() {
-        // A delegate has no hosts either.
-        "VirtualService" if spec["hosts"].is_null() && !ends_like(field, &["hosts"]) => false,
+        "VirtualService" if is_delegate || is_local => false,
+        kind if kind.ends_with("Route") && !spec["parentRefs"].is_array() => true,
         "ServiceEntry" | "VirtualService" => spec["exportTo"][0].is_null() || items(&spec["exportTo"]).any(is_other),
         _ => items(&spec["parentRefs"]).any(|parent| is_other(&parent["namespace"]) && parent["kind"] != "Service"),
     }

@@ -119,6 +119,10 @@ fn lost_labels_and_annotations_are_a_gap_of_their_namespace() {
         (template, "template: {restartPolicy: Always, metadata: {", false),
         (labels, "annotations: {labels: {istio-injection: enabled}}", true),
         (labels, "labels: {istio-injection: enabled}, anotations: {team: shop}", false),
+        (labels, "labels: {istio-injection: enabled}, team: shop", true),
+        (template, "template: {metadata: {version: v1, ", true),
+        (template, "template: {metadata: {app.kubernetes.io/part-of: shop, ", true),
+        (template, "template: {metadata: {matchLabels: {version: v1}, ", true),
         ("serviceAccountName:", "annotations: {sidecar.istio.io/inject: 'false'}, serviceAccountName:", true),
     ] {
         assert!(client.contains(right), "{client}");
@@ -133,6 +137,10 @@ fn lost_labels_and_annotations_are_a_gap_of_their_namespace() {
 
 #[test]
 fn a_mistake_is_a_gap_of_other_namespaces_only_if_it_can_hide_an_exported_object() {
+    let route = |spec: &str| {
+        object("gateway.networking.k8s.io/v1", "HTTPRoute", "odd", spec).replace("namespace: shop", "namespace: other")
+    };
+    let rule = |metadata: &str| istio("DestinationRule", "odd", "{host: stock}").replace("namespace: shop", metadata);
     let entry = |fields: &str| {
         let spec = format!("{{hosts: [api.example.com], resolution: DNS, {fields}}}");
         istio("ServiceEntry", "odd", &spec).replace("namespace: shop", "namespace: other")
@@ -145,6 +153,20 @@ fn a_mistake_is_a_gap_of_other_namespaces_only_if_it_can_hide_an_exported_object
         (routes("other", "odd", "{host: [HOST], http: [ROUTE]}"), true),
         (routes("other", "odd", "{timeout: 3s, http: [ROUTE]}"), false),
         (routes("other", "odd", "{hosts: [stock], http: [ROUTE]}") + "labels: {team: other}\n", false),
+        (routes("other", "odd", "{hosts: [api.example.com]}") + "http: []\n", true),
+        (routes("other", "odd", "{hosts: [api.example.com], exportTo: [.]}") + "http: []\n", false),
+        (entry("ports: [{name: http, number: 81}]") + "addresses: [192.0.2.1]\n", true),
+        (routes("other", "odd", "{hosts: [HOST], http: [ROUTE]}").replace("spec:", "sepc:"), true),
+        (routes("other", "odd", "{hostnames: [HOST], http: [ROUTE]}"), true),
+        (routes("other", "odd", "{domains: [HOST], gateways: [edge/edge], http: [ROUTE]}"), true),
+        (rule("namespace: other, anotations: {team: other}"), false),
+        (rule("namespace: other, labels: {team: '{{ .Values.team }}'}"), false),
+        (rule("namspace: shop"), true),
+        (rule("namespace: other") + "Namespace: shop\n", true),
+        (rule("namespace: other").replace("{host:", "{namespace: shop, host:"), true),
+        (routes("other", "odd", "{hosts: [stock], http: [ROUTE]}") + "timeout: 3s\n", false),
+        (route("{hostnames: [api.example.com]}") + "parentRefs: [{name: edge, namespace: edge}]\n", true),
+        (route("{parentRefs: [{name: edge}]}") + "hostnames: [api.example.com]\n", false),
     ] {
         assert_gap(&shop(), &added, OUTSIDE, is_gap);
     }
