@@ -194,17 +194,19 @@ pub(crate) fn rank_gateway(class: &str, gateway: Option<&GatewayVisit>) -> u8 {
 }
 
 impl ReportTraits<'_> {
-    /// Returns whether this is the better of two reports of one connection. The best report has the path through a
-    /// gateway, or a reason that the other one lists only as a candidate. A report of a failed request is better than one of success, and a report with a
-    /// verdict is better than an `undetermined` one. In a tie, the source's report is better, because only the source
-    /// knows the address that the client connected to.
+    /// Returns whether this is the better of two reports of one connection. The best report has a reason that the other
+    /// one lacks or lists only as a candidate, or else the path through a gateway. A report of a failed request is
+    /// better than one of success, and a report with a verdict is better than an `undetermined` one. In a tie, the
+    /// source's report is better, because only the source knows the address that the client connected to.
     pub(crate) fn outranks(&self, other: &Self) -> bool {
         let rank = |own: &Self, other: &Self| {
             let is_rejected = own.class == "rejected";
             let is_candidate = own.reason.is_some_and(|reason| other.candidates.contains(&reason));
-            let explains_other = is_rejected && other.reason.is_none() && is_candidate;
+            // The gateway's node has no reason if the head of an error and its body were in different segments.
+            let fills_path = own.reason.is_some() && other.gateway_rank > 0 && other.candidates.is_empty();
+            let explains_other = is_rejected && other.reason.is_none() && (is_candidate || fills_path);
             let has_failed = is_rejected && (own.by_source || own.has_failure);
-            (own.gateway_rank, explains_other, has_failed, own.class != "undetermined", own.by_source)
+            (explains_other, own.gateway_rank, has_failed, own.class != "undetermined", own.by_source)
         };
         rank(self, other) > rank(other, self)
     }
@@ -297,6 +299,28 @@ mod tests {
             (record.class, record.reason) = ("rejected".into(), Some("refused".into()));
         }));
         assert_eq!(ids(std::iter::from_fn(|| merger.pop_first())), ["callee"]);
+    }
+
+    #[test]
+    fn a_reason_outranks_the_path_through_a_gateway_unless_that_report_has_its_own() {
+        let rejected = |reason, candidates: &[&'static str], gateway_rank| ReportTraits {
+            class: "rejected",
+            reason,
+            candidates: candidates.to_vec(),
+            by_source: gateway_rank == 1,
+            has_failure: true,
+            gateway_rank,
+        };
+        let at_client = rejected(Some("authorization-denied"), &[], 1);
+        for (at_gateway, is_better) in [
+            (rejected(None, &[], 2), false),
+            (rejected(None, &["authorization-denied", "no-route"], 2), false),
+            (rejected(None, &["no-route", "token-refused"], 2), true),
+            (rejected(Some("authorization-denied"), &[], 2), true),
+        ] {
+            assert_eq!(at_gateway.outranks(&at_client), is_better, "{at_gateway:?}");
+            assert_eq!(at_client.outranks(&at_gateway), !is_better, "{at_gateway:?}");
+        }
     }
 
     /// A connect that times out has two records with the same handshake: one while its SYN is unanswered, and one when
