@@ -45,7 +45,7 @@
 # The same for a gRPC channel, and for a protocol without HTTP.
 - name: frozen-grpc-server
   server: {pod: {shareProcessNamespace: true, terminationGracePeriodSeconds: 5}}
-  steps: [start call -grpc -timeout=3s 2x/stream?count=1 5s 4x/stream?count=1, call 1x/freeze]
+  steps: [start call -grpc -timeout=3s 1x/stream?count=1 5s 4x/stream?count=1, call 1x/freeze]
   reproduced: " 0 DR "
   expect: no-answer/request-unread
 
