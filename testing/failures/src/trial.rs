@@ -159,6 +159,12 @@ impl<'a> Trial<'a> {
         if side != "nowhere" {
             let programmed = "--for=condition=Programmed";
             self.kubectl.run(&["wait", programmed, "gateways.gateway.networking.k8s.io/waypoint", "--timeout=240s"])?;
+            // A Gateway is programmed with its first pod, ready or not. A gateway's proxy needs a ready endpoint.
+            let selector = "--selector=kubernetes.io/service-name=waypoint";
+            let ready = "--output=jsonpath={.items[*].endpoints[*].conditions.ready}";
+            poll("the waypoint's endpoint", || {
+                Ok(self.kubectl.run(&["get", "endpointslices", selector, ready])? == "true")
+            })?;
         }
         self.kubectl.run(&["label", "service", "server", "istio.io/use-waypoint=waypoint"])?;
         wait_seconds(PUSH_SECONDS);
