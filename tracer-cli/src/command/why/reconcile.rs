@@ -41,7 +41,8 @@ pub(super) fn reconcile(series: &[Series], mut reports: Vec<Report>) -> Vec<Repo
                 let Counterpart { destination, explained_by, explains_all, .. } = *counterpart;
                 // One node reports each request only once.
                 let is_other_node = series[destination].key.node != series[source.series].key.node;
-                for other in find_near(&mut destinations[destination], source) {
+                let is_free = |other: &&mut Report| !(by_time && other.is_paired);
+                for other in find_near(&mut destinations[destination], source).filter(is_free) {
                     let both = if is_other_node { source.count.min(other.count) } else { 0 };
                     if both > 0 {
                         result.push(Report { explained_by, count: both, ..*source });
@@ -152,7 +153,13 @@ fn compare(series: &[Series], source: usize, destination: usize) -> Option<Count
 fn join_by_time(series: &[Series], source: usize, destination: usize) -> Option<Counterpart> {
     let [client_side, server_side] = [source, destination].map(|index| &series[index]);
     let (ours, theirs) = (&client_side.key.problem, &server_side.key.problem);
-    let can_be_same = ours.class == "rejected"
+    let status = |series: &Series| series.statuses()?.0;
+    // A proxy forwards such an answer as it is, and does not repeat the request.
+    let is_other_answer = status(client_side)
+        .zip(status(server_side))
+        .is_some_and(|(got, sent)| got != sent && (400..500).contains(&sent));
+    let can_be_same = !is_other_answer
+        && ours.class == "rejected"
         && theirs.class == "rejected"
         && client_side.was_forwarded()
         && !server_side.client_ip.is_unspecified();

@@ -119,6 +119,8 @@ pub(super) struct Report {
     pub(super) is_retried: bool,
     /// Whether the other node has reported a problem for the same connection.
     pub(super) is_confirmed: bool,
+    /// Whether that problem is a failed request too, so that this report already stands for both nodes.
+    pub(super) is_paired: bool,
     /// Whether the record only states that a failure goes on. An earlier record has counted its requests.
     pub(super) is_reminder: bool,
     pub(super) since: Timestamp,
@@ -174,6 +176,7 @@ impl SeriesTable {
             order: FlowOrder::of(&record.id),
             is_retried: false,
             is_confirmed: false,
+            is_paired: false,
             is_reminder: count == 0,
             since,
             time: record.time,

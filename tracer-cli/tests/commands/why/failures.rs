@@ -139,6 +139,31 @@ fn keeps_the_candidates_if_the_report_of_the_server_does_not_fit() {
 }
 
 #[test]
+fn another_failure_of_the_client_hides_no_request_that_is_known_to_differ() {
+    let denied = |reporter: &str, status: u16| {
+        let flow = Flow { second: 9, reason: Some("authorization-denied"), ..RACE };
+        failure(&flow, 1, |value| {
+            (value["node"], value["id"], value["reporter"]) = (json!(reporter), json!(reporter), json!(reporter));
+            (value["scope"], value["handshake"]) = (json!("first-request"), json!("37d1600eb25ae155"));
+            value["failure"] = json!({"status": status, "written_by": "destination-proxy", "response_flag": null});
+            if reporter == "destination" {
+                value["gateway"] = json!({"namespace": "shop", "workload": "web", "backends": ["shop/stock"]});
+            }
+        })
+    };
+    for (others, is_listed) in [
+        (vec![denied("destination", 403)], true),
+        (vec![denied("destination", 503), denied("source", 503)], true),
+        (vec![denied("destination", 503)], false),
+    ] {
+        let lines = [vec![failure(&RACE, 1, |_| ())], others].concat();
+        let listed = problems(&ask(&lines, "shop/cart")).join("\n");
+        assert!(listed.contains("keep-alive-race"), "{listed}");
+        assert_eq!(listed.contains("authorization-denied"), is_listed, "{lines:?}\n{listed}");
+    }
+}
+
+#[test]
 fn counts_requests_once_if_both_nodes_know_the_reason() {
     let by_client = |second, count| failure(&Flow { second, ..RACE }, count, call_service);
     let lines = [by_client(10, 4), failure(&Flow { second: 11, ..RACE }, 6, report_by_server), by_client(12, 3)];
