@@ -41,9 +41,9 @@ pub(super) fn reconcile(series: &[Series], mut reports: Vec<Report>) -> Vec<Repo
                 let Counterpart { destination, explained_by, explains_all, .. } = *counterpart;
                 // One node reports each request only once.
                 let is_other_node = series[destination].key.node != series[source.series].key.node;
-                let is_free = |other: &&mut Report| !(by_time && other.is_paired);
-                for other in find_near(&mut destinations[destination], source).filter(is_free) {
-                    let both = if is_other_node { source.count.min(other.count) } else { 0 };
+                for other in find_near(&mut destinations[destination], source) {
+                    let is_free = !source.is_paired && !other.is_paired;
+                    let both = if is_other_node && is_free { source.count.min(other.count) } else { 0 };
                     if both > 0 {
                         result.push(Report { explained_by, count: both, ..*source });
                         source.count -= both;
@@ -108,10 +108,18 @@ pub(super) fn is_same_call(source: &Series, destination: &Series) -> bool {
     let is_tunnelled = destination.key.problem.reason.as_deref() == Some(Reason::AmbientHbone.code());
     (source.key.has_failure || destination.key.has_failure || destination.is_only_syn || is_tunnelled)
         && (client.is_unspecified() || client == source.client_ip)
+        && !is_other_answer(source, destination)
         && source.key.problem.traffic == destination.key.problem.traffic
         && source.server_pod.as_ref().zip(destination.server_pod.as_ref()).is_none_or(|(one, other)| one == other)
         && source.key.host.as_ref().zip(destination.key.host.as_ref()).is_none_or(|(one, other)| one == other)
         && source.pod_port.zip(destination.pod_port).is_none_or(|(one, other)| one == other)
+}
+
+/// Returns whether the server's side sent a 4xx, and the client got another status. A proxy forwards a 4xx as it is.
+fn is_other_answer(source: &Series, destination: &Series) -> bool {
+    let status = |series: &Series| series.statuses()?.0;
+    let is_grpc = source.statuses().is_some_and(|(_, grpc_status)| grpc_status.is_some());
+    !is_grpc && status(source).zip(status(destination)).is_some_and(|(got, sent)| got != sent && sent / 100 == 4)
 }
 
 /// Compares the verdicts of two series. Returns `None` if they cannot describe the same request.
@@ -153,13 +161,7 @@ fn compare(series: &[Series], source: usize, destination: usize) -> Option<Count
 fn join_by_time(series: &[Series], source: usize, destination: usize) -> Option<Counterpart> {
     let [client_side, server_side] = [source, destination].map(|index| &series[index]);
     let (ours, theirs) = (&client_side.key.problem, &server_side.key.problem);
-    let status = |series: &Series| series.statuses()?.0;
-    // A proxy forwards such an answer as it is, and does not repeat the request.
-    let is_other_answer = status(client_side)
-        .zip(status(server_side))
-        .is_some_and(|(got, sent)| got != sent && (400..500).contains(&sent));
-    let can_be_same = !is_other_answer
-        && ours.class == "rejected"
+    let can_be_same = ours.class == "rejected"
         && theirs.class == "rejected"
         && client_side.was_forwarded()
         && !server_side.client_ip.is_unspecified();

@@ -151,15 +151,16 @@ fn another_failure_of_the_client_hides_no_request_that_is_known_to_differ() {
             }
         })
     };
-    for (others, is_listed) in [
+    for (others, are_two) in [
         (vec![denied("destination", 403)], true),
         (vec![denied("destination", 503), denied("source", 503)], true),
         (vec![denied("destination", 503)], false),
     ] {
-        let lines = [vec![failure(&RACE, 1, |_| ())], others].concat();
-        let listed = problems(&ask(&lines, "shop/cart")).join("\n");
-        assert!(listed.contains("keep-alive-race"), "{listed}");
-        assert_eq!(listed.contains("authorization-denied"), is_listed, "{lines:?}\n{listed}");
+        for reason in [RACE.reason, None] {
+            let lines = [&[failure(&Flow { reason, ..RACE }, 1, |_| ())], &others[..]].concat();
+            let answer = ask(&lines, "shop/cart");
+            assert_eq!(problems(&answer).len(), 1 + usize::from(are_two), "{lines:?}\n{answer}");
+        }
     }
 }
 
