@@ -1,6 +1,6 @@
 //! TCP streams that a proxy ends. It sends `close_notify` before its FIN, so either proxy can send the first FIN.
 
-use super::{CLIENT, RACE, SECOND, SERVER, Scene};
+use super::{CLIENT, IDLE, RACE, SECOND, SERVER, Scene};
 use crate::lab::{Cluster, key};
 use crate::wire::{Sender, payloads};
 use std::time::Duration;
@@ -14,6 +14,16 @@ use tracer_istio::walk::outcome::Component;
 /// Cuts a stream some time `after` the `new` objects, when it has been idle for 5 s. Returns the failures at
 /// the client's node.
 fn cut_stream(
+    old: &[Fact],
+    new: &[Fact],
+    after: Duration,
+    first_fin: FinSender,
+) -> Vec<(Option<Reason>, Option<Component>)> {
+    cut_dialogue(Dialogue { quiet: Millis(5000), ..RACE }, old, new, after, first_fin)
+}
+
+fn cut_dialogue(
+    last_turn: Dialogue,
     old: &[Fact],
     new: &[Fact],
     after: Duration,
@@ -34,7 +44,7 @@ fn cut_stream(
         scene.change(Duration::ZERO, object.clone());
     }
     scene.lab.wire.advance(after);
-    let opaque = Dialogue { protocol: Protocol::Opaque, client: None, open_requests: 0, quiet: Millis(5000), ..RACE };
+    let opaque = Dialogue { protocol: Protocol::Opaque, client: None, open_requests: 0, ..last_turn };
     let tls = Dialogue { protocol: Protocol::Tls, crossing: None, turn_bytes: 30, ..opaque };
     for (conn, first_fin, dialogue) in [(&app, FinSender::Peer, opaque), (&up, first_fin, tls)] {
         let (first_fin, dialogue) = (Some(first_fin), Some(dialogue));
@@ -99,5 +109,18 @@ fn the_idle_timeout_of_http_ends_no_stream() {
     for first_fin in [FinSender::Peer, FinSender::This] {
         assert_eq!(cut_stream(&rule, &[], 20 * SECOND, first_fin), [], "{first_fin:?}");
         assert_eq!(cut_stream(&rule, &[policy()], 45 * SECOND, first_fin), [drained], "{first_fin:?}");
+    }
+}
+
+#[test]
+fn an_answered_stream_fails_by_a_drain_and_not_by_its_idle_timeout() {
+    let answered = Dialogue { quiet: Millis(2000), waited: Millis(2000), ..IDLE };
+    let drained = (Some(Reason::ListenerDrained), Some(Component::DestinationProxy));
+    for (timeout, failures) in [(2, &[][..]), (4, &[drained])] {
+        let rule =
+            [pool_rule(ConnectionPool { tcp_idle_timeout: Some(timeout * SECOND), ..ConnectionPool::default() })];
+        for first_fin in [FinSender::Peer, FinSender::This] {
+            assert_eq!(cut_dialogue(answered, &rule, &[policy()], 45 * SECOND, first_fin), failures, "{first_fin:?}");
+        }
     }
 }
