@@ -12,17 +12,38 @@ pub(super) fn find_hiding_scope(object: &SourceObject, field: &str) -> Option<Hi
     let inside = |namespace: &str| HidingScope::Namespace(tracer_text::object_name(namespace));
     match object.kind() {
         "Namespace" => can_hide_enrolment(field).then(|| inside(object.name())),
+        kind if is_endpoint_source(kind) && lacks_namespace(object, field) => Some(HidingScope::Anywhere),
         kind if derive::KINDS.contains(&kind) => can_hide_pod_metadata(kind, field).then(|| inside(object.namespace())),
         _ if !object.group().ends_with("istio.io") && !object.group().ends_with("networking.k8s.io") => None,
         // The object may be meant for another namespace.
         _ if is_in_bare_metadata(field) || is_similar(field.trim_start_matches("spec."), "namespace") => {
             Some(HidingScope::Anywhere)
         }
+        _ if field.starts_with("spec.parentRefs") && ends_like(field, &["namespace"]) => Some(HidingScope::Anywhere),
         _ if field.starts_with("spec.") && !lacks_target(object, field) => None,
-        _ if is_remark(field) && !lacks_target(object, field) => Some(inside(object.namespace())),
+        _ if is_remark(field) && !has_key_of_istio(object, field) && !lacks_target(object, field) => {
+            Some(inside(object.namespace()))
+        }
         _ if is_exported(object, field) => Some(HidingScope::Anywhere),
         _ => Some(inside(object.namespace())),
     }
+}
+
+/// Returns whether objects of this kind give a call its pods or its Service.
+fn is_endpoint_source(kind: &str) -> bool {
+    derive::KINDS.contains(&kind) || ["Service", "Endpoints", "EndpointSlice"].contains(&kind)
+}
+
+/// Returns whether the object is in the default namespace only because its own is misspelt or misindented.
+fn lacks_namespace(object: &SourceObject, field: &str) -> bool {
+    let key = field.strip_prefix("metadata.").or_else(|| field.strip_prefix("spec.")).unwrap_or(field);
+    is_similar(key, "namespace") && !object.states_namespace()
+}
+
+/// Returns whether the field is a map with a label or an annotation of Istio.
+fn has_key_of_istio(object: &SourceObject, field: &str) -> bool {
+    let map = field.split('.').fold(&object.value, |value, key| &value[key]).as_object();
+    map.is_some_and(|map| map.keys().any(|key| key.contains("istio")))
 }
 
 /// Returns whether the field is among the labels or annotations, in their place or not, and is none of Istio's.

@@ -182,6 +182,11 @@ impl SourceObject {
         self.value["metadata"]["namespace"].as_str().unwrap_or_default()
     }
 
+    /// Returns whether the namespace is written in the object, rather than filled in.
+    pub(super) fn states_namespace(&self) -> bool {
+        self.tree.get("metadata").is_some_and(|metadata| !metadata.text_of("namespace").is_empty())
+    }
+
     pub fn name(&self) -> &str {
         self.value["metadata"]["name"].as_str().unwrap_or_default()
     }

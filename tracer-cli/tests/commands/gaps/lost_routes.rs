@@ -145,7 +145,13 @@ fn a_mistake_is_a_gap_of_other_namespaces_only_if_it_can_hide_an_exported_object
         let spec = format!("{{hosts: [api.example.com], resolution: DNS, {fields}}}");
         istio("ServiceEntry", "odd", &spec).replace("namespace: shop", "namespace: other")
     };
+    let labelled = |label: &str| {
+        let metadata = format!("namespace: other, lables: {{{label}}}");
+        entry("ports: [{name: http, number: 81}]").replace("namespace: other", &metadata)
+    };
     for (added, is_gap) in [
+        (labelled("istio.io/use-waypoint: edge"), true),
+        (labelled("team: other"), false),
         (entry("port: [{name: http, number: 80}]"), true),
         (entry("ports: [{name: http, port: 80}]"), true),
         (entry("exportTo: [shop], port: []"), true),
@@ -166,8 +172,24 @@ fn a_mistake_is_a_gap_of_other_namespaces_only_if_it_can_hide_an_exported_object
         (rule("namespace: other").replace("{host:", "{namespace: shop, host:"), true),
         (routes("other", "odd", "{hosts: [stock], http: [ROUTE]}") + "timeout: 3s\n", false),
         (route("{hostnames: [api.example.com]}") + "parentRefs: [{name: edge, namespace: edge}]\n", true),
+        (route("{parentRefs: [{name: edge, namspace: edge}]}"), true),
+        (route("{parentRefs: [{name: edge, sectoinName: http}]}"), false),
         (route("{parentRefs: [{name: edge}]}") + "hostnames: [api.example.com]\n", false),
     ] {
         assert_gap(&shop(), &added, OUTSIDE, is_gap);
+    }
+}
+
+#[test]
+fn a_workload_or_service_that_lost_its_namespace_is_a_gap_of_all_calls() {
+    for added in [
+        workload("Deployment", "odd", "web"),
+        object("v1", "Pod", "odd", "{containers: [{name: app, image: app}]}"),
+        object("v1", "Service", "odd", "{selector: {app: web}, ports: [{name: http, port: 80}]}"),
+    ] {
+        assert_gap(&shop(), &added.replace("namespace: shop", "namspace: shop"), WEB, true);
+        assert_gap(&shop(), &(added.replace("namespace: shop", "labels: {}") + "namespace: shop\n"), WEB, true);
+        assert_gap(&shop(), &added.replace("namespace: shop", "namespace: other, anotations: {}"), WEB, false);
+        assert_gap(&shop(), &added.replace("namespace: shop", "namespace: other, namspace: other"), WEB, false);
     }
 }
