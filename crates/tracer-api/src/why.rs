@@ -88,7 +88,7 @@ pub struct Problem {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub only_connections_checked: bool,
     /// Whether the client saw none of these failures, because its proxy repeated the requests. `count` is then a number
-    /// of tries. Null if only the server's node has reported them, and the client's node may be missing.
+    /// of tries. Null if only the server's node has reported them, and it is unknown what the client saw.
     pub hidden_by_retries: Option<bool>,
     /// The number of failed tries that the client's proxy repeated. They are part of `count` only if `hidden_by_retries`
     /// is true.

@@ -364,7 +364,7 @@ fn describe_retries(problem: &Problem) -> Option<String> {
                 .to_owned()
         }
         (None, _) => {
-            "Only the server's node reported this. If the client's proxy retries, the client saw fewer errors."
+            "Only the server's node reported this. If the client's proxy retries or mirrors, the client saw fewer errors."
                 .to_owned()
         }
         (Some(false), 0) => return None,

@@ -321,7 +321,8 @@ impl SubjectFlows {
             if let Some(report) = self.flows.get_mut(&better).and_then(|flow| flow.problem.as_mut()) {
                 report.route = report.route.or(removed.route);
                 report.is_confirmed |= removed.problem.is_some();
-                report.is_paired |= removed.problem.is_some_and(|own| self.table.series[own.series].key.has_failure);
+                let failed = removed.problem.map(|own| own.series).filter(|at| self.table.series[*at].key.has_failure);
+                report.paired_with = report.paired_with.or(failed);
             }
         }
     }

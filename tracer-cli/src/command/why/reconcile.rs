@@ -42,7 +42,7 @@ pub(super) fn reconcile(series: &[Series], mut reports: Vec<Report>) -> Vec<Repo
                 // One node reports each request only once.
                 let is_other_node = series[destination].key.node != series[source.series].key.node;
                 for other in find_near(&mut destinations[destination], source) {
-                    let is_free = !source.is_paired && !other.is_paired;
+                    let is_free = source.paired_with.is_none() && other.paired_with.is_none();
                     let both = if is_other_node && is_free { source.count.min(other.count) } else { 0 };
                     if both > 0 {
                         result.push(Report { explained_by, count: both, ..*source });
@@ -115,11 +115,13 @@ pub(super) fn is_same_call(source: &Series, destination: &Series) -> bool {
         && source.pod_port.zip(destination.pod_port).is_none_or(|(one, other)| one == other)
 }
 
-/// Returns whether the server's side sent a 4xx, and the client got another status. A proxy forwards a 4xx as it is.
-fn is_other_answer(source: &Series, destination: &Series) -> bool {
+/// Returns whether the server's side sent a 4xx or a denial, and the client got something else. A proxy forwards both.
+pub(super) fn is_other_answer(source: &Series, destination: &Series) -> bool {
     let status = |series: &Series| series.statuses()?.0;
-    let is_grpc = source.statuses().is_some_and(|(_, grpc_status)| grpc_status.is_some());
-    !is_grpc && status(source).zip(status(destination)).is_some_and(|(got, sent)| got != sent && sent / 100 == 4)
+    if source.statuses().is_some_and(|(_, grpc_status)| grpc_status.is_some()) {
+        return destination.is_denial() && !source.is_denial();
+    }
+    status(source).zip(status(destination)).is_some_and(|(got, sent)| got != sent && sent / 100 == 4)
 }
 
 /// Compares the verdicts of two series. Returns `None` if they cannot describe the same request.

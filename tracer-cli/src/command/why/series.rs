@@ -22,6 +22,8 @@ const NEVER_RETRIED: [&str; 4] = [NO_ANSWER, "answer-cut", "packets-lost", "conn
 pub(super) const NO_ANSWER: &str = "no-answer";
 /// Envoy's flags for a request that it answered without a try to reach the server.
 const NOT_FORWARDED: [&str; 8] = ["UO", "UH", "NR", "NC", "FI", "RL", "DF", "DPE"];
+/// Request Timeout, Conflict and Too Many Requests.
+const TRANSIENT_4XX: [u16; 3] = [408, 409, 429];
 
 #[derive(Debug, Default)]
 pub(super) struct SeriesTable {
@@ -119,8 +121,8 @@ pub(super) struct Report {
     pub(super) is_retried: bool,
     /// Whether the other node has reported a problem for the same connection.
     pub(super) is_confirmed: bool,
-    /// Whether that problem is a failed request too, so that this report already stands for both nodes.
-    pub(super) is_paired: bool,
+    /// The series of that problem, if it is a failed request too, so that this report already stands for both nodes.
+    pub(super) paired_with: Option<usize>,
     /// Whether the record only states that a failure goes on. An earlier record has counted its requests.
     pub(super) is_reminder: bool,
     pub(super) since: Timestamp,
@@ -176,7 +178,7 @@ impl SeriesTable {
             order: FlowOrder::of(&record.id),
             is_retried: false,
             is_confirmed: false,
-            is_paired: false,
+            paired_with: None,
             is_reminder: count == 0,
             since,
             time: record.time,
@@ -218,6 +220,17 @@ impl Series {
     /// Returns the HTTP status and gRPC's status of the newest failure.
     pub(super) fn statuses(&self) -> Option<(Option<u16>, Option<u8>)> {
         self.newest.failure.as_ref().map(|failure| (failure.status, failure.grpc_status))
+    }
+
+    /// Returns whether the answer blames the request itself, so that another try would get it again.
+    pub(super) fn has_final_answer(&self) -> bool {
+        let status = self.statuses().and_then(|(status, _)| status);
+        self.is_denial() || status.is_some_and(|status| status / 100 == 4 && !TRANSIENT_4XX.contains(&status))
+    }
+
+    /// Returns whether the answer is 401 or 403, or gRPC's `PERMISSION_DENIED` or `UNAUTHENTICATED`.
+    pub(super) fn is_denial(&self) -> bool {
+        matches!(self.statuses(), Some((Some(401 | 403), _) | (_, Some(7 | 16))))
     }
 
     /// Returns whether the client's proxy may have tried to send the requests to the server.

@@ -3,7 +3,7 @@
 //! A client's sidecar opens connections of its own and repeats requests, so the server's node sees tries, not requests.
 //! If the client's node was watching, it decides which requests failed.
 
-use super::reconcile::{MAX_DISTANCE, is_same_call};
+use super::reconcile::{MAX_DISTANCE, is_other_answer, is_same_call};
 use super::routes::ClientRoutes;
 use super::samples::is_client_of;
 use super::series::{Report, Series};
@@ -11,7 +11,7 @@ use super::state::REPORT_DELAY;
 use super::subject::Subject;
 use jiff::Timestamp;
 use std::collections::HashMap;
-use tracer_api::Shedding;
+use tracer_api::{GatewayVisit, Shedding};
 
 /// What the source shows of the clients' nodes.
 #[derive(Clone, Copy, Debug)]
@@ -77,7 +77,7 @@ pub(super) fn judge_tries(
         let is_settled = watch.now.duration_since(first_times[&report.series]) >= REPORT_DELAY;
         // A route can lead from another Service to this server.
         let may_be_seen = near.any(|other| series[other.series].statuses() == own.statuses());
-        report.is_retried = is_watched && is_settled && !may_be_seen;
+        report.is_retried = is_watched && is_settled && !may_be_seen && !own.has_final_answer();
     }
 }
 
@@ -85,8 +85,7 @@ pub(super) fn judge_tries(
 fn remove_tries_of_gateways(series: &[Series], reports: &mut Vec<Report>) {
     let mut by_gateway: HashMap<String, Vec<Report>> = HashMap::new();
     for report in reports.iter().filter(|report| !series[report.series].has_gateway_client) {
-        let explaining = &series[report.explained_by];
-        if let Some(gateway) = explaining.newest.gateway.as_ref().filter(|_| explaining.key.has_failure) {
+        if let Some(gateway) = find_gateway_visits(series, report).next() {
             by_gateway.entry(gateway.full_name()).or_default().push(*report);
         }
     }
@@ -96,9 +95,9 @@ fn remove_tries_of_gateways(series: &[Series], reports: &mut Vec<Report>) {
     reports.retain(|report| {
         let own = &series[report.explained_by];
         let stands_for_it = |request: &Report| {
+            let mut backends = find_gateway_visits(series, request).flat_map(|gateway| &gateway.backends);
             let request = &series[request.explained_by];
             let (ours, theirs) = (&own.key.problem, &request.key.problem);
-            let mut backends = request.newest.gateway.iter().flat_map(|gateway| &gateway.backends);
             let is_alike = match &ours.symptom {
                 Some(_) => ours.symptom == theirs.symptom,
                 // A request without a reason would hide the reason of its try.
@@ -108,10 +107,16 @@ fn remove_tries_of_gateways(series: &[Series], reports: &mut Vec<Report>) {
                         && theirs.reason.is_some() >= ours.reason.is_some()
                 }
             };
-            is_alike && backends.any(|backend| own.server_names.contains(backend))
+            is_alike && !ended_other_request(own, request) && backends.any(|backend| own.server_names.contains(backend))
         };
         !(own.has_gateway_client && find_near(by_gateway.get(&own.client), report).any(stands_for_it))
     });
+}
+
+/// Returns what each node that reported these failed requests knows of their way through a gateway.
+fn find_gateway_visits<'s>(series: &'s [Series], report: &Report) -> impl Iterator<Item = &'s GatewayVisit> + use<'s> {
+    let of_nodes = [Some(report.explained_by), report.paired_with].into_iter().flatten().map(|index| &series[index]);
+    of_nodes.filter(|own| own.key.has_failure).filter_map(|own| own.newest.gateway.as_deref())
 }
 
 /// Returns those of the sorted `others` that are close in time to `report`.
@@ -124,6 +129,13 @@ fn find_near<'r>(
     others[first..].iter().take_while(move |other| other.since.duration_since(time) <= MAX_DISTANCE)
 }
 
+/// Returns whether the tries got a final answer, and nothing shows that these requests ended with it.
+fn ended_other_request(tries: &Series, requests: &Series) -> bool {
+    let is_unrelated =
+        tries.statuses() != requests.statuses() && tries.key.problem.reason != requests.key.problem.reason;
+    tries.has_final_answer() && (is_unrelated || is_other_answer(requests, tries))
+}
+
 /// Returns whether the failures at a server can be earlier tries of the requests that failed at its client.
 fn is_try_of(destination: &Series, source: &Series) -> bool {
     let (tries, requests) = (&destination.key.problem, &source.key.problem);
@@ -131,5 +143,8 @@ fn is_try_of(destination: &Series, source: &Series) -> bool {
         Some(_) => tries.symptom == requests.symptom,
         None => tries.class == requests.class && source.was_forwarded(),
     };
-    is_alike && !source.server_names.is_disjoint(&destination.server_names) && is_same_call(source, destination)
+    is_alike
+        && !ended_other_request(destination, source)
+        && !source.server_names.is_disjoint(&destination.server_names)
+        && is_same_call(source, destination)
 }

@@ -88,6 +88,88 @@ fn claims_no_retry_unless_the_client_was_watched() {
 }
 
 #[test]
+fn takes_no_final_answer_for_a_try() {
+    let denied = Flow { reason: Some("authorization-denied"), ..HANDSHAKE };
+    for (status, grpc_status, failed) in
+        [(403, None, 20), (401, None, 20), (200, Some(7), 20), (429, None, 0), (503, None, 0), (200, Some(14), 0)]
+    {
+        let errors = failure(&denied, 20, |value| {
+            at_server(value);
+            value["failure"] = json!({"status": status, "grpc_status": grpc_status, "response_flag": null});
+        });
+        let answer = ask_watched(&[changed(&ROUTED, call_service), errors]);
+        assert_eq!(answer["failed_requests"], failed, "{status}: {answer:#}");
+    }
+}
+
+#[test]
+fn takes_no_denial_for_a_try_of_another_failure() {
+    let denials = failure(&Flow { reason: Some("authorization-denied"), id: 2, ..HANDSHAKE }, 20, |value| {
+        at_server(value);
+        value["failure"] = json!({"status": 200, "grpc_status": 7, "response_flag": null});
+    });
+    // A failure without a status may be one of the denied requests.
+    for (status, grpc_status, failed) in [(Some(200), Some(14), 21), (None, None, 20)] {
+        let other = failure(&HANDSHAKE, 1, |value| {
+            value["failure"] = json!({"status": status, "grpc_status": grpc_status, "response_flag": null});
+        });
+        let answer = ask_watched(&[changed(&ROUTED, call_service), other, denials.clone()]);
+        assert!(answer["failed_requests"] == failed && problems(&answer).len() == 2, "{answer:#}");
+    }
+}
+
+/// Makes the record that of a request to the gateway `shop/edge`.
+fn call_gateway(value: &mut Value, backends: &[&str]) {
+    (value["server"]["pod"], value["server"]["workload"]) = (json!("edge-0"), json!("edge"));
+    value["gateway"] = json!({"namespace": "shop", "workload": "edge", "backends": backends});
+}
+
+/// Returns the record of a call from that gateway to `shop/web`.
+fn try_of_gateway(reason: Option<&'static str>, status: u16) -> String {
+    failure(&Flow { client: "shop/edge-0", id: 2, reason, ..HANDSHAKE }, 1, |value| {
+        at_server(value);
+        (value["client"]["ip"], value["client"]["mesh"]) = (json!("10.244.9.9"), json!("gateway"));
+        value["failure"]["status"] = json!(status);
+    })
+}
+
+#[test]
+fn a_request_at_a_gateway_stands_only_for_tries_that_fit_its_status() {
+    for (got, grpc_status, status, failed) in [
+        (Some(503), None, 503, 1),
+        (Some(503), None, 429, 1),
+        (Some(403), None, 403, 1),
+        (Some(503), None, 403, 2),
+        (Some(200), Some(14), 403, 2),
+        (None, None, 403, 2),
+    ] {
+        let request = failure(&HANDSHAKE, 1, |value| {
+            call_gateway(value, &["shop/web"]);
+            value["failure"] = json!({"status": got, "grpc_status": grpc_status, "response_flag": null});
+        });
+        let answer = ask(&[request, try_of_gateway(Some("authorization-denied"), status)], "shop/edge");
+        assert_eq!(answer["failed_requests"], failed, "{status}: {answer:#}");
+    }
+}
+
+#[test]
+fn a_request_stands_for_its_try_if_one_node_knows_the_reason_and_the_other_the_backend() {
+    let pair = |value: &mut Value, backends: &[&str]| {
+        call_gateway(value, backends);
+        (value["scope"], value["handshake"]) = (json!("first-request"), json!("37d1600eb25ae155"));
+    };
+    for (backend, count) in [("shop/web", 1), ("shop/stock", 2)] {
+        let at_gateway = failure(&Flow { reason: None, ..HANDSHAKE }, 1, |value| {
+            at_server(value);
+            pair(value, &[backend]);
+        });
+        let lines = [failure(&HANDSHAKE, 1, |value| pair(value, &[])), at_gateway, try_of_gateway(None, 503)];
+        let listed = problems(&ask(&lines, "shop/edge"));
+        assert!(listed.len() == count && listed.concat().contains("mesh-handshake-failed"), "{listed:?}");
+    }
+}
+
+#[test]
 fn counts_the_tries_of_a_failed_request_once() {
     let tries = (0..9).map(|id| changed(&Flow { id: 10 + id, ..HANDSHAKE }, at_server));
     let answer = ask_watched(&tries.chain([failure(&HANDSHAKE, 3, call_service)]).collect::<Vec<_>>());
