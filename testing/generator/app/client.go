@@ -8,6 +8,7 @@ import (
 	"errors"
 	"io"
 	"log"
+	"math/rand/v2"
 	"net"
 	"net/http"
 	"os"
@@ -21,7 +22,12 @@ const (
 	grpcContent = "application/grpc"
 	// logTime is the format of the times in Envoy's access log.
 	logTime = "2006-01-02T15:04:05.000Z"
+	// The clients' ports are below those that the kernel gives to the pod's proxy.
+	firstPort, portCount = 20000, 10000
 )
+
+// portOffset belongs to the last call. Its start differs between clients, because a node's SNAT gives them one address.
+var portOffset = rand.IntN(portCount)
 
 // call has the fields of a question of `mesh-tracer explain --batch`. With `tls`, an HTTP/1.1 request follows the
 // handshake. With `none`, the client only connects.
@@ -65,12 +71,7 @@ func makeCalls() {
 func (c call) make(certificates []tls.Certificate, r *result) error {
 	// The port identifies the call in mesh-tracer's records. It is chosen first, because the connection may be refused.
 	bind := func(_, _ string, raw syscall.RawConn) error {
-		return raw.Control(func(socket uintptr) {
-			if err := syscall.Bind(int(socket), &syscall.SockaddrInet4{}); err != nil {
-				log.Fatal(err)
-			}
-			r.Port = must(syscall.Getsockname(int(socket))).(*syscall.SockaddrInet4).Port
-		})
+		return raw.Control(func(socket uintptr) { r.Port = must(bindNextPort(int(socket))) })
 	}
 	address, err := net.ResolveTCPAddr("tcp4", c.To)
 	if err != nil {
@@ -97,6 +98,18 @@ func (c call) make(certificates []tls.Certificate, r *result) error {
 		conn, r.IsSecured = secured, true
 	}
 	return c.request(conn, r)
+}
+
+// bindNextPort takes the ports in turn. The kernel chooses at random, and can give two calls of one case the same port.
+func bindNextPort(socket int) (int, error) {
+	for range portCount {
+		portOffset = (portOffset + 1) % portCount
+		port := firstPort + portOffset
+		if err := syscall.Bind(socket, &syscall.SockaddrInet4{Port: port}); !errors.Is(err, syscall.EADDRINUSE) {
+			return port, err
+		}
+	}
+	return 0, syscall.EADDRINUSE
 }
 
 func exchangeBytes(conn net.Conn, r *result) error {

@@ -40,12 +40,7 @@ fn is_open(record: &Value) -> bool {
 pub fn find_record<'r>(call: &Call, port: u16, records: &'r [Value]) -> Option<&'r Value> {
     let is_own = |record: &&Value| {
         let client = &record["client"];
-        // A port is free again at once after a reset, so a record with another server name is of another call.
-        let sni = record["first_bytes"]["sni"].as_str().filter(|_| record["reporter"] == "source");
-        let is_other = sni.zip(call.sni.as_deref()).is_some_and(|(seen, sent)| !seen.eq_ignore_ascii_case(sent));
-        !is_other
-            && client["port"] == port
-            && call.from.split_once('/') == Some((text(&client["namespace"]), text(&client["pod"])))
+        client["port"] == port && call.from.split_once('/') == Some((text(&client["namespace"]), text(&client["pod"])))
     };
     records.iter().filter(is_own).max_by_key(|record| (record["reporter"] == "source", record["scope"] == "failure"))
 }

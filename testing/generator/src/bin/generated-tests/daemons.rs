@@ -1,9 +1,9 @@
 //! Asks the cluster's daemons about the calls of a case.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use tracer_generator::case::{items, text};
 use tracer_generator::judge::Grade;
@@ -37,6 +37,10 @@ pub(crate) fn grade_calls(
     results: &[CallResult],
 ) -> Result<Vec<(Grade, Value)>> {
     let since = &results.first().context("the case has no call")?.start;
+    let calls = || case.calls.iter().zip(results);
+    let mut ports = BTreeSet::new();
+    let are_distinct = calls().all(|((call, _), result)| result.port == 0 || ports.insert((&call.from, result.port)));
+    ensure!(are_distinct, "two calls of a client share a port, so their records cannot be told apart");
     let ask = |args: &[&str]| {
         let mut command = kubectl.client(program);
         command.args(args).args(["--all-nodes", "--output=json", "--since", since]);
@@ -45,7 +49,6 @@ pub(crate) fn grade_calls(
     };
     let mut answers: BTreeMap<&str, Value> = case.calls.iter().map(|(call, _)| (&*call.from, Value::Null)).collect();
     let observe: Vec<_> = ["observe"].into_iter().chain(answers.keys().flat_map(|pod| ["--from-pod", pod])).collect();
-    let calls = || case.calls.iter().zip(results);
     let elapsed = shell::start_stopwatch();
     let records = wait_for("the records of the calls", || {
         let records = ask(&observe)?;
