@@ -24,6 +24,9 @@ use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, 
 /// The kernel reuses the numbers of network namespaces, so a node stays far below this limit.
 const MAX_NAMESPACES: usize = 16_384;
 
+/// With Istio's CNI plugin, the init container `istio-validation` tests the redirection by a connect to this port.
+const VALIDATION_PORT: u16 = 15002;
+
 /// An address of each network namespace. A socket on the loopback interface does not show the address of its pod.
 #[derive(Debug, Default)]
 pub(crate) struct NetnsAddresses(FxHashMap<NetNs, IpAddr>);
@@ -59,6 +62,9 @@ impl NetnsAddresses {
     /// A pod without a sidecar may use the address for a server of its own, so only its failed connects count.
     pub(crate) fn call_record(&self, index: &Index, flows: &mut FlowTable, event: &SocketEvent) -> Option<FlowRecord> {
         let SocketEvent { at, socket, change } = event;
+        if socket.remote.port == VALIDATION_PORT {
+            return None;
+        }
         let ip = *self.0.get(&socket.owner.netns)?;
         let owner = index.socket_owner(SocketOrigin { ip, ..socket.origin() }, *at);
         let (from, has_sidecar) = match owner {

@@ -50,6 +50,16 @@ fn a_call_to_the_sidecars_address_is_a_problem_of_its_pod() {
 }
 
 #[test]
+fn istios_test_of_the_redirection_is_no_call_of_the_application() {
+    for (from, to) in [("127.0.0.1", "127.0.0.6"), ("::1", "::6")] {
+        for (port, is_accepted, count) in [(15002, true, 0), (15002, false, 0), (15003, true, 1), (15003, false, 1)] {
+            let to = Endpoint::new(ip(to), port);
+            assert_eq!(call_in_own_pod(CLIENT, from, to, is_accepted).len(), count, "{to}");
+        }
+    }
+}
+
+#[test]
 fn a_pod_without_a_sidecar_may_have_a_server_at_that_address() {
     let to = endpoint("127.0.0.6:6379");
     assert_eq!(call_in_own_pod(PLAIN, "127.0.0.1", to, true), []);
