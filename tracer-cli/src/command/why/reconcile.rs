@@ -121,6 +121,9 @@ pub(super) fn is_other_answer(source: &Series, destination: &Series) -> bool {
     if source.statuses().is_some_and(|(_, grpc_status)| grpc_status.is_some()) {
         return destination.is_denial() && !source.is_denial();
     }
+    if destination.is_denial() && !source.is_denial() && status(source) >= Some(400) {
+        return true;
+    }
     status(source).zip(status(destination)).is_some_and(|(got, sent)| got != sent && sent / 100 == 4)
 }
 

@@ -109,7 +109,7 @@ fn takes_no_denial_for_a_try_of_another_failure() {
         value["failure"] = json!({"status": 200, "grpc_status": 7, "response_flag": null});
     });
     // A failure without a status may be one of the denied requests.
-    for (status, grpc_status, failed) in [(Some(200), Some(14), 21), (None, None, 20)] {
+    for (status, grpc_status, failed) in [(Some(200), Some(14), 21), (Some(503), None, 21), (None, None, 20)] {
         let other = failure(&HANDSHAKE, 1, |value| {
             value["failure"] = json!({"status": status, "grpc_status": grpc_status, "response_flag": null});
         });
