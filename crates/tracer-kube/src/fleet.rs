@@ -2,7 +2,7 @@
 //!
 //! The API server carries the data, so no daemon has to open a port.
 
-use super::watch::{ApiError, ApiTarget, ConnectError, create_client};
+use super::watch::{ApiError, ApiTarget, ConnectError, create_client, follow_retry_after};
 use k8s_openapi::api::core::v1::{NodeAffinity, Pod};
 use kube::Client;
 use kube::api::{Api, ApiResource, AttachParams, AttachedProcess, ListParams, Object};
@@ -93,7 +93,7 @@ pub enum FleetError {
 
 impl Fleet {
     pub async fn open(target: &ApiTarget, namespace: String) -> Result<Self, FleetError> {
-        let client: Client = create_client(target).await?;
+        let client = follow_retry_after(create_client(target).await?);
         Ok(Self { pods: Api::namespaced(client.clone(), &namespace), client, namespace })
     }
 

@@ -2,7 +2,7 @@
 //!
 //! No function of this module changes the cluster.
 
-use crate::watch::{ApiConnection, ApiError, ApiErrorKind, ApiTarget, ApiTiming, ConnectError};
+use crate::watch::{ApiConnection, ApiError, ApiErrorKind, ApiTarget, ApiTiming, ConnectError, follow_retry_after};
 use hyper::Request;
 use hyper::header::CONTENT_TYPE;
 use kube::Client;
@@ -70,7 +70,7 @@ impl ClusterInspector {
     pub async fn open(target: ApiTarget) -> Result<Self, ConnectError> {
         let connection = ApiConnection::open(target, ApiTiming::default()).await?;
         connection.check_access().await?;
-        Ok(Self { client: connection.client(Arc::default()), connection })
+        Ok(Self { client: follow_retry_after(connection.client(Arc::default())), connection })
     }
 
     pub fn connection(&self) -> &Arc<ApiConnection> {

@@ -31,10 +31,12 @@ mod snapshot;
 mod sync_counter;
 mod timing;
 mod watcher;
+#[cfg(test)]
+mod mock_server;
 
 pub use collection::PodScope;
 pub use connection::{ApiConnection, ApiTarget, ApiTargetError, ConnectError};
-pub(crate) use connection::{ApiError, ApiErrorKind, create_client};
+pub(crate) use connection::{ApiError, ApiErrorKind, create_client, follow_retry_after};
 pub use control_planes::{FindError, FoundControlPlane, find_control_planes};
 pub use on_demand::FactDemand;
 pub use rbac::Rbac;

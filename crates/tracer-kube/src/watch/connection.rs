@@ -3,6 +3,9 @@
 mod kubeconfig;
 mod oidc;
 mod proxy;
+mod retry;
+
+pub(crate) use retry::follow_retry_after;
 
 use super::WatchActivity;
 use super::timing::{ApiTiming, add_jitter};
@@ -308,7 +311,7 @@ impl ApiConnection {
         Box::pin(async move {
             let request = Request::get("/version").body(Vec::new()).map_err(kube::Error::HttpError);
             let response = match request {
-                Ok(request) => self.client(Arc::default()).request_text(request).await,
+                Ok(request) => follow_retry_after(self.client(Arc::default())).request_text(request).await,
                 Err(error) => Err(error),
             };
             let Err(error) = response else { return Ok(()) };
@@ -404,13 +407,14 @@ impl ApiConnection {
     }
 }
 
-/// Copies the method, URI and headers of a request. Our requests have no body to copy.
+/// Copies the method, URI, headers and body of a request.
 fn copy_request(request: &Request<Body>) -> Result<Request<Body>, kube::Error> {
     let mut copy = Request::builder().method(request.method()).uri(request.uri());
     for (name, value) in request.headers() {
         copy = copy.header(name, value);
     }
-    copy.body(Body::empty()).map_err(kube::Error::HttpError)
+    let body = request.body().try_clone().ok_or_else(|| kube::Error::Service("cannot copy a streamed body".into()))?;
+    copy.body(body).map_err(kube::Error::HttpError)
 }
 
 impl ApiError {
