@@ -5,7 +5,7 @@
 //! *ordinary list* arrives either in one response, or in pages.
 //!
 //! After an error, a watch continues from the last version that it received. The collection is listed again only if its
-//! list was interrupted, or if the server no longer has the changes since that version.
+//! list was interrupted, if the server no longer has the changes since that version, or if the watch keeps failing.
 
 use super::collection::ApiCollection;
 use super::connection::{ApiError, ApiErrorKind};
@@ -30,6 +30,9 @@ const PAGE_OBJECTS: u32 = 500;
 const MAX_PAGE_BYTES: usize = 16 << 20;
 /// The annotation on the bookmark that marks the end of a streaming list.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
+/// While lists fail, one in this many attempts is an ordinary list. The others are streaming lists, which cost less
+/// memory on a server that recovers from an outage.
+const ORDINARY_LIST_PERIOD: u32 = 3;
 
 /// The objects and changes of one collection.
 pub(super) struct ListWatch {
@@ -49,9 +52,13 @@ pub(super) struct ListWatch {
     /// requested in pages.
     failed_responses: u32,
     page_objects: u32,
-    /// Whether the server refused the last watch with the status 410, because the requested resource version was too
-    /// old. The flag is cleared as soon as a later watch works.
-    was_too_old: bool,
+    /// The number of lists that `note_failure` has counted since the last complete list.
+    failed_lists: u32,
+    /// The time since which the server has answered each attempt to continue the watch with an error.
+    watch_failing_since: Option<Ktime>,
+    /// Whether a list had to replace the last watch, because its resource version was too old (410) or because it kept
+    /// failing. The flag is cleared as soon as a later watch works.
+    was_watch_lost: bool,
     state: ListWatchState,
 }
 
@@ -171,26 +178,61 @@ impl ListWatch {
             retries_with_pages: false,
             failed_responses: 0,
             page_objects: PAGE_OBJECTS,
-            was_too_old: false,
+            failed_lists: 0,
+            watch_failing_since: None,
+            was_watch_lost: false,
             state: ListWatchState::Start,
         }
     }
 
-    /// Returns whether the server refused the last watch because the requested resource version was too old.
-    pub(super) fn was_too_old(&self) -> bool {
-        self.was_too_old
+    /// Returns whether a list had to replace the last watch, and no watch has worked since.
+    pub(super) fn was_watch_lost(&self) -> bool {
+        self.was_watch_lost
     }
 
     /// Returns the next event. After an error, the caller must wait before it calls this method again.
     pub(super) async fn next(&mut self) -> Result<ListWatchEvent, ApiError> {
         loop {
-            if let Some(event) = self.advance().await? {
+            let was_streaming = matches!(self.state, ListWatchState::Streaming(_));
+            let step = self.advance().await;
+            if let Some(event) = step.inspect_err(|error| self.note_failure(error.kind, was_streaming))? {
+                self.watch_failing_since = None;
                 if matches!(event, ListWatchEvent::ListComplete) {
                     self.retries_without_streaming = false;
+                    self.failed_lists = 0;
                 }
                 return Ok(event);
             }
         }
+    }
+
+    /// Decides whether the attempt after the caller's delay uses another kind of request.
+    ///
+    /// client-go's reflector changes at the first such error. We wait longer, because a daemon runs on every node, and
+    /// all of them would list at once after a short outage.
+    fn note_failure(&mut self, kind: ApiErrorKind, was_streaming: bool) {
+        let can_list_help = match kind {
+            ApiErrorKind::Server | ApiErrorKind::Unsupported => true,
+            // The server accepted the streaming list, so a proxy may hold it back or cut it.
+            ApiErrorKind::Unreachable => was_streaming,
+            _ => false,
+        };
+        if !can_list_help {
+            self.watch_failing_since = None;
+        } else if matches!(self.state, ListWatchState::Listed { .. }) {
+            let now = clock::ktime();
+            if now.since(*self.watch_failing_since.get_or_insert(now)) >= self.requests.timing.watch_duration {
+                self.was_watch_lost = true;
+                self.state = ListWatchState::Start;
+            }
+        } else {
+            self.failed_lists += 1;
+        }
+    }
+
+    fn is_next_list_streaming(&self) -> bool {
+        let is_ordinary_due = (self.failed_lists + 1).is_multiple_of(ORDINARY_LIST_PERIOD);
+        self.streaming && !self.retries_without_streaming && !is_ordinary_due
     }
 
     /// Takes one step of the state machine. Returns `None` if the step produces no event.
@@ -199,12 +241,11 @@ impl ListWatch {
     /// begins a new list.
     async fn advance(&mut self) -> Result<Option<ListWatchEvent>, ApiError> {
         match std::mem::replace(&mut self.state, ListWatchState::Start) {
-            ListWatchState::Start if self.streaming && !self.retries_without_streaming => {
-                self.open_streaming_list().await
-            }
+            ListWatchState::Start if self.is_next_list_streaming() => self.open_streaming_list().await,
             ListWatchState::Start if self.protobuf && !self.retries_with_pages => self.open_list().await,
             ListWatchState::Start => {
-                self.state = ListWatchState::Paging { page: VecDeque::new(), next: NextPage::Token(None) };
+                // The list starts only when the server answers. Until then, a failing watch is reported as failing.
+                self.read_page(VecDeque::new(), NextPage::Token(None)).await?;
                 Ok(Some(ListWatchEvent::ListStarted))
             }
             ListWatchState::Streaming(events) => self.read_streaming_list(events).await,
@@ -341,11 +382,11 @@ impl ListWatch {
     /// Handles a watch that the server refused because its resource version is too old (410). The next step begins a
     /// new list, because `advance` has already set `self.state` to `Start`.
     ///
-    /// If the previous watch was refused for the same reason, returns `error`, so that the caller waits before the next
+    /// If the previous watch was lost too, returns `error`, so that the caller waits before the next
     /// list. A server can be so slow that the version of every list is already too old when the list is complete.
     /// Without a delay, we would request list after list from such a server.
     fn begin_again(&mut self, error: ApiError) -> Result<(), ApiError> {
-        if std::mem::replace(&mut self.was_too_old, true) { Err(error) } else { Ok(()) }
+        if std::mem::replace(&mut self.was_watch_lost, true) { Err(error) } else { Ok(()) }
     }
 
     async fn read_watch(
@@ -365,7 +406,7 @@ impl ListWatch {
             Ok(None | Some(Err(kube::Error::ReadEvents(_))))
                 if clock::ktime().since(opened) > self.requests.timing.min_backoff =>
             {
-                self.was_too_old = false;
+                self.was_watch_lost = false;
                 self.state = ListWatchState::Listed { version };
                 return Ok(Some(ListWatchEvent::Alive));
             }
@@ -396,7 +437,7 @@ impl ListWatch {
                 return Err(ApiError::from_status(&status));
             }
         };
-        self.was_too_old = false;
+        self.was_watch_lost = false;
         self.state = ListWatchState::Watching { version, opened, events };
         Ok(Some(event))
     }
@@ -492,3 +533,6 @@ impl<'de> Deserialize<'de> for RawObject {
         Box::<RawValue>::deserialize(from).map(RawObject::new)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -23,7 +23,7 @@ pub struct ApiTiming {
     /// `idle_timeout + 2 * watch_duration`, because the server may send nothing for the whole duration of the watch.
     pub idle_timeout: Duration,
     /// The duration after which the server should end a watch. Each request asks for a random duration between this
-    /// value and twice this value.
+    /// value and twice this value. If a watch keeps failing for this long, its collection is listed again.
     pub watch_duration: Duration,
 }
 

@@ -225,7 +225,7 @@ impl CollectionWatcher {
                 }
                 Ok(ListWatchEvent::ListComplete) => {
                     is_listing = false;
-                    if !list_watch.was_too_old() {
+                    if !list_watch.was_watch_lost() {
                         self.backoff.reset();
                     }
                     self.finish_list(keys.take()).await?;
