@@ -76,7 +76,7 @@ pub(crate) enum Part {
     ReleasePrograms,
     /// A cargo command that builds a program and embeds the list of the program's dependencies in the executable.
     CargoAuditable,
-    /// Prometheus and promtool, which test the metrics and alerts.
+    /// Prometheus, promtool and Alertmanager, which test the metrics and alerts.
     Prometheus,
     /// A browser, with which `cargo xtask test --full` tests the command `mesh-tracer page`.
     Chromium,

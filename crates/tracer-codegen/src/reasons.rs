@@ -104,12 +104,15 @@ fn write_symptoms(document: &mut String) -> fmt::Result {
 }
 
 fn write_alerts(document: &mut String) -> fmt::Result {
-    writeln!(document, "\n## Alerts\n\n| alert | fires while | expression |\n|---|---|---|")?;
+    writeln!(document, "\n## Alerts\n\n{ALERTS}\n\n| alert | fires while |\n|---|---|")?;
     for rule in alert_rules() {
-        writeln!(document, "| `{}` | {} | `{}` |", rule.name, rule.meaning, rule.expression.replace('|', "\\|"))?;
+        writeln!(document, "| `{}` | {} |", rule.name, rule.meaning)?;
     }
     Ok(())
 }
+
+const ALERTS: &str = "[metrics.md](metrics.md#alerts) describes what pages, and \
+[rules.yaml](../manifests/components/prometheus-operator/rules.yaml) has the expressions.";
 
 const SYMPTOMS: &str = "A call can fail although its route worked. The flow then keeps its class and reason, and its record has a `symptom`. \
 `meshtracer_failures_total` counts an `application-error` under this name as its `reason`, and no alert fires for it.";

@@ -14,67 +14,99 @@ spec:
     - record: meshtracer:flow_rejections:rate5m
       expr: >-
         sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, reason, cause) (rate(meshtracer_flow_rejections_total{reporter="source"}[5m]) or rate(meshtracer_flow_rejections_total{reporter="destination",source_workload="unknown"}[5m]))
+    - record: meshtracer:client_flows:increase2m
+      expr: >-
+        sum by (source_workload, source_workload_namespace, destination_service_name, destination_service_namespace, class) (meshtracer_flows_total{reporter="source",traffic="app",reason!="application-error"} - meshtracer_flows_total{reporter="source",traffic="app",reason!="application-error"} offset 2m >= 0 or meshtracer_flows_total{reporter="source",traffic="app",reason!="application-error"} unless on (job, instance) up offset 2m == 0) > 0
+    - record: meshtracer:client_failures:increase2m
+      expr: >-
+        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason, cause) (meshtracer_failures_total{reporter="source",traffic="app",reason!="application-error"} - meshtracer_failures_total{reporter="source",traffic="app",reason!="application-error"} offset 2m >= 0 or meshtracer_failures_total{reporter="source",traffic="app",reason!="application-error"} unless on (job, instance) up offset 2m == 0) > 0 or sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason, cause) (meshtracer_flow_rejections_total{reporter="source",traffic="app",reason!="application-error"} - meshtracer_flow_rejections_total{reporter="source",traffic="app",reason!="application-error"} offset 2m >= 0 or meshtracer_flow_rejections_total{reporter="source",traffic="app",reason!="application-error"} unless on (job, instance) up offset 2m == 0) > 0
+    - record: meshtracer:outside_client_faults:rate5m
+      expr: >-
+        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason, cause) (rate(meshtracer_flow_rejections_total{source_workload="unknown",source_workload_namespace="unknown",traffic="app",reason=~"no-route|gateway-wrong-protocol|not-http-on-http-port|tls-to-http-port|request-too-large"}[5m]) or rate(meshtracer_flow_rejections_total{source_workload="unknown",source_workload_namespace="unknown",traffic="app",cause=~"host-not-served|server-name-unknown|server-name-missing|client-certificate-missing|request-unfinished|https-redirect|token-missing|token-malformed|token-expired"}[5m]) or rate(meshtracer_flow_rejections_total{source_workload="unknown",source_workload_namespace="unknown",traffic="app",reason="gateway-handshake-failed",cause="unknown"}[5m])) > 0 or sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason, cause) (rate(meshtracer_failures_total{source_workload="unknown",source_workload_namespace="unknown",traffic="app",reason=~"no-route|gateway-wrong-protocol|not-http-on-http-port|tls-to-http-port|request-too-large"}[5m]) or rate(meshtracer_failures_total{source_workload="unknown",source_workload_namespace="unknown",traffic="app",cause=~"host-not-served|server-name-unknown|server-name-missing|client-certificate-missing|request-unfinished|https-redirect|token-missing|token-malformed|token-expired"}[5m]) or rate(meshtracer_failures_total{source_workload="unknown",source_workload_namespace="unknown",traffic="app",reason="gateway-handshake-failed",cause="unknown"}[5m])) > 0
+    - record: meshtracer:working_flows:rate5m
+      expr: >-
+        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace) (rate(meshtracer_flows_total{traffic="app",class!~"rejected|undetermined"}[5m]))
     - alert: MeshTracerFlowsRejected
       expr: >-
-        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) (rate(meshtracer_flow_rejections_total{reason!~"request-too-large|rate-limited|answered-by-filter|invalid-response|ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|dropped|stale-pod-ip|keep-alive-race|server-terminating|server-crashed|listener-drained|circuit-breaker-open|route-timeout|proxy-idle-timeout|mesh-handshake-failed|connection-state-lost|packets-lost|no-answer|answer-cut|dns-name-not-found|dns-no-answer|dns-server-error"}[5m])) > 0 unless on (source_workload, reason, cause) (meshtracer_flow_rejections_total{source_workload="unknown",reason=~"no-route|gateway-wrong-protocol"} or meshtracer_flow_rejections_total{source_workload="unknown",cause=~"host-not-served|server-name-unknown|server-name-missing|client-certificate-missing"})
+        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason, cause) (rate(meshtracer_flow_rejections_total{reason!~"request-too-large|rate-limited|answered-by-filter|invalid-response|ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|dropped|stale-pod-ip|keep-alive-race|server-terminating|server-crashed|listener-drained|circuit-breaker-open|route-timeout|proxy-idle-timeout|mesh-handshake-failed|connection-state-lost|packets-lost|no-answer|answer-cut|dns-name-not-found|dns-no-answer|dns-server-error"}[5m])) > 0 unless meshtracer:outside_client_faults:rate5m
       for: 5m
       labels:
         severity: warning
+        subject: >-
+          {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "unnamed" }}
       annotations:
         summary: >-
-          {{ $labels.source_workload_namespace }}/{{ $labels.source_workload }} -> {{ $labels.destination_workload_namespace }}/{{ $labels.destination_workload }}: {{ $labels.reason }} ({{ $labels.cause }})
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed client" }} -> {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed server" }}: {{ reReplaceAll "^(unknown|other)$" "no certain reason" $labels.reason }}{{ if not (match "^(unknown|other|)$" $labels.cause) }} ({{ $labels.cause }}){{ end }}
+        why: >-
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}mesh-tracer why -A{{ with $name }} {{ . }}{{ end }}{{ if not (match "^(app|)$" $labels.traffic) }} --all{{ end }}
         description: >-
           The mesh rejects or stalls connections between two workloads.
         runbook: >-
           docs/reasons.md#{{ $labels.reason }}
     - alert: MeshTracerFlowsUnanswered
       expr: >-
-        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason) (rate(meshtracer_flow_rejections_total{reason=~"ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip",traffic!="probe"}[5m])) > 0
+        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason, cause) (label_replace(label_join(sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason, cause) (rate(meshtracer_flow_rejections_total{reason=~"ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip",traffic!="probe"}[5m])) > 0 unless sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason, cause) (rate(meshtracer_flow_rejections_total{traffic="control-plane",destination_service_name=~"istiod.*",reason=~"ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip"}[5m])) > 0 unless sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason, cause) (rate(meshtracer_flow_rejections_total{traffic="control-plane",destination_workload=~"istiod.*",reason=~"ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip"}[5m])) > 0, "any_cause", "", "cause"), "cause", "$1", "cause", "(proxy-out-of-date)|.*"))
       for: 5m
       labels:
         severity: warning
+        subject: >-
+          {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "unnamed" }}
       annotations:
         summary: >-
-          {{ $labels.source_workload_namespace }}/{{ $labels.source_workload }} -> {{ $labels.destination_workload_namespace }}/{{ $labels.destination_workload }}: {{ $labels.reason }}
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed client" }} -> {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed server" }}: {{ reReplaceAll "^(unknown|other)$" "no certain reason" $labels.reason }}{{ if not (match "^(unknown|other|)$" $labels.cause) }} ({{ $labels.cause }}){{ end }}
+        why: >-
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}mesh-tracer why -A{{ with $name }} {{ . }}{{ end }}{{ if not (match "^(app|)$" $labels.traffic) }} --all{{ end }}
         description: >-
           Connections between two workloads are refused or not answered.
         runbook: >-
           docs/reasons.md#{{ $labels.reason }}
     - alert: MeshTracerRequestsFailed
       expr: >-
-        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) (rate(meshtracer_failures_total{reason!="application-error",traffic!="probe"}[5m])) > 0 unless on (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason) rate(meshtracer_flow_rejections_total{reason!~"request-too-large|rate-limited|answered-by-filter|invalid-response|keep-alive-race|server-terminating|server-crashed|listener-drained|circuit-breaker-open|route-timeout|proxy-idle-timeout|mesh-handshake-failed|connection-state-lost|packets-lost|no-answer|answer-cut|dns-name-not-found|dns-no-answer|dns-server-error",traffic!="probe"}[5m]) > 0 or sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) (rate(meshtracer_flow_rejections_total{reason=~"request-too-large|rate-limited|answered-by-filter|invalid-response|keep-alive-race|server-terminating|server-crashed|listener-drained|circuit-breaker-open|route-timeout|proxy-idle-timeout|mesh-handshake-failed|connection-state-lost|packets-lost|no-answer|answer-cut|dns-name-not-found|dns-no-answer|dns-server-error",traffic!="probe"}[5m])) > 0
+        (sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason, cause) (rate(meshtracer_failures_total{reason!="application-error",traffic!="probe"}[5m])) > 0 unless on (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason) sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason, cause) (rate(meshtracer_flow_rejections_total{reason!~"request-too-large|rate-limited|answered-by-filter|invalid-response|keep-alive-race|server-terminating|server-crashed|listener-drained|circuit-breaker-open|route-timeout|proxy-idle-timeout|mesh-handshake-failed|connection-state-lost|packets-lost|no-answer|answer-cut|dns-name-not-found|dns-no-answer|dns-server-error",traffic!="probe"}[5m])) > 0 or sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason, cause) (rate(meshtracer_flow_rejections_total{reason=~"request-too-large|rate-limited|answered-by-filter|invalid-response|keep-alive-race|server-terminating|server-crashed|listener-drained|circuit-breaker-open|route-timeout|proxy-idle-timeout|mesh-handshake-failed|connection-state-lost|packets-lost|no-answer|answer-cut|dns-name-not-found|dns-no-answer|dns-server-error",traffic!="probe"}[5m])) > 0) unless meshtracer:outside_client_faults:rate5m unless (sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason, cause) (rate(meshtracer_failures_total{cause="outside-name"}[5m])) > 0 unless on (source_workload, source_workload_namespace) count_over_time((meshtracer:client_flows:increase2m offset 10m unless on (source_workload, source_workload_namespace) count_over_time(meshtracer:client_failures:increase2m{cause="outside-name"}[20m]))[1h:1m]))
       for: 5m
       labels:
         severity: warning
+        subject: >-
+          {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "unnamed" }}
       annotations:
         summary: >-
-          {{ $labels.source_workload_namespace }}/{{ $labels.source_workload }} -> {{ $labels.destination_workload_namespace }}/{{ $labels.destination_workload }}: {{ $labels.reason }} ({{ $labels.cause }})
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed client" }} -> {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed server" }}: {{ reReplaceAll "^(unknown|other)$" "no certain reason" $labels.reason }}{{ if not (match "^(unknown|other|)$" $labels.cause) }} ({{ $labels.cause }}){{ end }}
+        why: >-
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}mesh-tracer why -A{{ with $name }} {{ . }}{{ end }}{{ if not (match "^(app|)$" $labels.traffic) }} --all{{ end }}
         description: >-
           Requests between two workloads fail, and not because the application answers with an error.
         runbook: >-
           docs/reasons.md#{{ $labels.reason }}
     - alert: MeshTracerPacketsDropped
       expr: >-
-        sum by (reason, destination_workload, destination_workload_namespace) (rate(meshtracer_drops_total{reason!="NO_SOCKET"}[5m])) > 0
+        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason) (rate(meshtracer_drops_total{reason!="NO_SOCKET"}[5m]) unless ((meshtracer_drops_total{reason="TCP_CLOSE"} or meshtracer_drops_total{reason="NETFILTER_DROP"} and on (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace) rate(meshtracer_flow_rejections_total{reason="refused",traffic!="probe"}[5m]) > 0) unless on (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace) rate(meshtracer_flow_rejections_total{reason="dropped"}[5m]) > 0)) > 0
       for: 5m
       labels:
         severity: warning
+        subject: >-
+          {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "unnamed" }}
       annotations:
         summary: >-
-          to {{ $labels.destination_workload_namespace }}/{{ $labels.destination_workload }}: {{ $labels.reason }}
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed client" }} -> {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed server" }}: {{ reReplaceAll "^(unknown|other)$" "no certain reason" $labels.reason }}{{ if not (match "^(unknown|other|)$" $labels.cause) }} ({{ $labels.cause }}){{ end }}
+        why: >-
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}mesh-tracer why -A{{ with $name }} {{ . }}{{ end }}{{ if not (match "^(app|)$" $labels.traffic) }} --all{{ end }}
         description: >-
           The kernel drops packets of connections between pods.
         runbook: >-
           docs/reasons.md#dropped
     - alert: MeshTracerPlaintextInMesh
       expr: >-
-        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason) (rate(meshtracer_flows_total{reason=~"passthrough|source-uncaptured",traffic="app",destination_workload!="unknown"}[5m]) or rate(meshtracer_flows_total{reason=~"passthrough|source-uncaptured",traffic="app",destination_service_name!="unknown"}[5m])) > 0
+        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason) (rate(meshtracer_flows_total{reason=~"passthrough|source-uncaptured",traffic="app",destination_workload!="unknown"}[5m]) or rate(meshtracer_flows_total{reason=~"passthrough|source-uncaptured",traffic="app",destination_service_name!="unknown"}[5m])) > 0
       for: 15m
       labels:
         severity: info
+        subject: >-
+          {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "unnamed" }}
       annotations:
         summary: >-
-          {{ $labels.source_workload_namespace }}/{{ $labels.source_workload }} -> {{ $labels.destination_workload_namespace }}/{{ $labels.destination_workload }}: {{ $labels.reason }}
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed client" }} -> {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed server" }}: {{ reReplaceAll "^(unknown|other)$" "no certain reason" $labels.reason }}{{ if not (match "^(unknown|other|)$" $labels.cause) }} ({{ $labels.cause }}){{ end }}
+        why: >-
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}mesh-tracer why -A{{ with $name }} {{ . }}{{ end }}{{ if not (match "^(app|)$" $labels.traffic) }} --all{{ end }}
         description: >-
           Connections to pods of the mesh use plaintext, and will fail once the destination is STRICT.
         runbook: >-
@@ -92,6 +124,113 @@ spec:
           The evidence from the kernel fits no route of the configuration: the facts are stale, or mesh-tracer has a bug.
         runbook: >-
           docs/reasons.md#facts-contradict-evidence
+    - alert: MeshTracerIstiodUnreachable
+      expr: >-
+        sum by (destination_service_name, destination_service_namespace, traffic) (sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason, cause) (rate(meshtracer_flow_rejections_total{traffic="control-plane",destination_service_name=~"istiod.*",reason=~"ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip"}[5m])) > 0 or label_join(label_join(sum by (destination_workload, destination_workload_namespace, traffic) (sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason, cause) (rate(meshtracer_flow_rejections_total{traffic="control-plane",destination_workload=~"istiod.*",reason=~"ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip"}[5m])) > 0 unless sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason, cause) (rate(meshtracer_flow_rejections_total{traffic="control-plane",destination_service_name=~"istiod.*",reason=~"ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip"}[5m])) > 0), "destination_service_name", "", "destination_workload"), "destination_service_namespace", "", "destination_workload_namespace"))
+      for: 5m
+      labels:
+        severity: warning
+        subject: >-
+          {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "unnamed" }}
+      annotations:
+        summary: >-
+          proxies -> {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "unnamed" }}: refused or not answered
+        why: >-
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}mesh-tracer why -A{{ with $name }} {{ . }}{{ end }}{{ if not (match "^(app|)$" $labels.traffic) }} --all{{ end }}
+        description: >-
+          Connections to istiod are refused or not answered, so these proxies get no new endpoints or certificates.
+        runbook: >-
+          docs/reasons.md#alerts
+    - alert: MeshTracerOutsideClientsFailing
+      expr: >-
+        meshtracer:outside_client_faults:rate5m unless on (destination_workload, destination_workload_namespace) sum by (destination_workload, destination_workload_namespace) (meshtracer:outside_client_faults:rate5m) <= sum by (destination_workload, destination_workload_namespace) (meshtracer:working_flows:rate5m{source_workload="unknown",source_workload_namespace="unknown"}) and on (destination_workload, destination_workload_namespace) (sum by (destination_workload, destination_workload_namespace) (meshtracer:outside_client_faults:rate5m) > 2 * avg_over_time((sum by (destination_workload, destination_workload_namespace) (meshtracer:outside_client_faults:rate5m) or 0 * sum by (destination_workload, destination_workload_namespace) (meshtracer:working_flows:rate5m{source_workload="unknown",source_workload_namespace="unknown"}))[1h:1m] offset 5m) and 2 * (sum by (destination_workload, destination_workload_namespace) (meshtracer:working_flows:rate5m{source_workload="unknown",source_workload_namespace="unknown"}) or 0 * sum by (destination_workload, destination_workload_namespace) (meshtracer:outside_client_faults:rate5m)) < avg_over_time(sum by (destination_workload, destination_workload_namespace) (meshtracer:working_flows:rate5m{source_workload="unknown",source_workload_namespace="unknown"})[1h:1m] offset 5m) or sum by (destination_workload, destination_workload_namespace) (sum_over_time(meshtracer:outside_client_faults:rate5m{reason!~"no-route|gateway-wrong-protocol",cause!~"host-not-served|server-name-unknown|server-name-missing|client-certificate-missing"}[12h])) > (sum by (destination_workload, destination_workload_namespace) (sum_over_time(meshtracer:working_flows:rate5m[12h])) or 0 * sum by (destination_workload, destination_workload_namespace) (meshtracer:outside_client_faults:rate5m)) or sum by (destination_workload, destination_workload_namespace) (meshtracer:outside_client_faults:rate5m) unless sum by (destination_workload, destination_workload_namespace) (meshtracer:working_flows:rate5m{source_workload="unknown",source_workload_namespace="unknown"}) > 0 unless on (destination_workload, destination_workload_namespace) meshtracer_flow_rejections_total{source_workload="unknown",source_workload_namespace="unknown",traffic="app"} or count_over_time(ALERTS{alertname="MeshTracerOutsideClientsFailing"}[5m]))
+      for: 5m
+      labels:
+        severity: warning
+        subject: >-
+          {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "unnamed" }}
+      annotations:
+        summary: >-
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed client" }} -> {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed server" }}: {{ reReplaceAll "^(unknown|other)$" "no certain reason" $labels.reason }}{{ if not (match "^(unknown|other|)$" $labels.cause) }} ({{ $labels.cause }}){{ end }}
+        why: >-
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}mesh-tracer why -A{{ with $name }} {{ . }}{{ end }}{{ if not (match "^(app|)$" $labels.traffic) }} --all{{ end }}
+        description: >-
+          Most connections of outside clients to a gateway or another workload fail.
+        runbook: >-
+          docs/reasons.md#{{ $labels.reason }}
+    - alert: MeshTracerFailuresRecur
+      expr: >-
+        count_over_time((meshtracer:client_failures:increase2m{source_workload!="unknown",cause!="outside-name"} unless meshtracer:client_failures:increase2m offset 1m)[130m:1m]) > 1 and (sum_over_time(meshtracer:client_failures:increase2m{}[70m]) and on (source_workload, source_workload_namespace, destination_service_name, destination_service_namespace) sum_over_time(meshtracer:client_flows:increase2m{}[70m]) unless on (source_workload, source_workload_namespace, destination_service_name, destination_service_namespace) sum_over_time(meshtracer:client_flows:increase2m{class!="rejected"}[70m]) or sum_over_time(meshtracer:client_failures:increase2m{reason!~"server-terminating|server-crashed|keep-alive-race|listener-drained|answer-cut|proxy-idle-timeout|connection-state-lost|packets-lost|stale-pod-ip|unknown"}[70m]) == on (source_workload, source_workload_namespace, destination_service_name, destination_service_namespace) group_left () sum by (source_workload, source_workload_namespace, destination_service_name, destination_service_namespace) (sum_over_time(meshtracer:client_flows:increase2m{}[70m])) or sum_over_time(meshtracer:client_failures:increase2m{reason=~"dns-.*"}[70m]) unless on (source_workload, source_workload_namespace) sum_over_time(meshtracer:client_flows:increase2m{class!="rejected"}[70m])) unless on (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason) count_over_time(ALERTS{alertname=~"MeshTracerFlowsRejected|MeshTracerFlowsUnanswered|MeshTracerRequestsFailed",alertstate="firing"}[70m])
+      for: 5m
+      labels:
+        severity: warning
+        subject: >-
+          {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "unnamed" }}
+      annotations:
+        summary: >-
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed client" }} -> {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed server" }}: {{ reReplaceAll "^(unknown|other)$" "no certain reason" $labels.reason }}{{ if not (match "^(unknown|other|)$" $labels.cause) }} ({{ $labels.cause }}){{ end }}
+        why: >-
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}mesh-tracer why -A{{ with $name }} {{ . }}{{ end }}{{ if not (match "^(app|)$" $labels.traffic) }} --all{{ end }} --since 3h
+        description: >-
+          A client that calls only now and then, such as a CronJob, has failed again, and none of its connections to this Service worked.
+        runbook: >-
+          docs/reasons.md#{{ $labels.reason }}
+    - alert: MeshTracerOutsideNameNotFound
+      expr: >-
+        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, traffic, reason, cause) (rate(meshtracer_failures_total{cause="outside-name"}[5m])) > 0 or count_over_time((meshtracer:client_failures:increase2m{cause="outside-name"} unless meshtracer:client_failures:increase2m offset 1m)[130m:1m]) > 1
+      for: 15m
+      labels:
+        severity: info
+        subject: >-
+          {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "unnamed" }}
+      annotations:
+        summary: >-
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed client" }} -> {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed server" }}: {{ reReplaceAll "^(unknown|other)$" "no certain reason" $labels.reason }}{{ if not (match "^(unknown|other|)$" $labels.cause) }} ({{ $labels.cause }}){{ end }}
+        why: >-
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}mesh-tracer why -A{{ with $name }} {{ . }}{{ end }}{{ if not (match "^(app|)$" $labels.traffic) }} --all{{ end }} --since 3h
+        description: >-
+          A workload keeps looking up a name outside the cluster that has no address, which is harmless if the name is optional.
+        runbook: >-
+          docs/reasons.md#{{ $labels.reason }}
+    - alert: MeshTracerDaemonMissing
+      expr: >-
+        count by (instance) (up{job=~"(.*/)?mesh-tracer"} == 0 or last_over_time(meshtracer_build_info[1d]) and on (job, instance) up == 0 or last_over_time(meshtracer_build_info[1d]) and on (instance) label_join(count by (node) (kube_node_info), "instance", "", "node")) unless on (instance) meshtracer_build_info or absent(meshtracer_build_info)
+      for: 5m
+      labels:
+        severity: warning
+      annotations:
+        summary: >-
+          {{ or $labels.instance "all nodes" }}
+        description: >-
+          A daemon does not run or cannot be scraped, so the failures of its node raise no alert.
+        runbook: >-
+          docs/reasons.md#alerts
+    - alert: MeshTracerDaemonBehind
+      expr: >-
+        max by (instance) (quantile_over_time(0.5, meshtracer_behind_seconds[5m])) > 0
+      for: 5m
+      labels:
+        severity: warning
+      annotations:
+        summary: >-
+          {{ $labels.instance }}
+        description: >-
+          A daemon is behind the kernel's events for most of the time, so its answers and metrics are late.
+        runbook: >-
+          docs/reasons.md#alerts
+    - alert: MeshTracerRecordsLost
+      expr: >-
+        sum by (instance, sink) (rate(meshtracer_records_lost_total{sink=~"journal|failure-journal"}[15m]) or rate(meshtracer_records_lost_total{sink="otlp"}[5m])) > 0
+      for: 5m
+      labels:
+        severity: warning
+      annotations:
+        summary: >-
+          {{ $labels.instance }}: {{ $labels.sink }}
+        description: >-
+          A journal or the export of a node loses records, so later answers lack them (see `mesh-tracer status`).
+        runbook: >-
+          docs/reasons.md#alerts
     - alert: MeshTracerEventsLost
       expr: >-
         sum by (instance, kind) (rate(meshtracer_events_total{stage="lost"}[5m])) > 0
@@ -107,13 +246,13 @@ spec:
           docs/reasons.md#alerts
     - alert: MeshTracerFailuresSampled
       expr: >-
-        sum by (workload, workload_namespace) (rate(meshtracer_shed_failures_total[5m])) > 0
+        sum by (workload, workload_namespace) (rate(meshtracer_shed_failures_total{kind!="unread"}[5m])) > 0
       for: 5m
       labels:
         severity: warning
       annotations:
         summary: >-
-          {{ $labels.workload_namespace }}/{{ $labels.workload }}
+          {{ $name := "" }}{{ range args (print $labels.workload_namespace "/" $labels.workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an unnamed workload" }}
         description: >-
           A workload has more failures than its budget, so the metrics of failures and rejections are too low for it (see `mesh-tracer why`).
         runbook: >-
@@ -126,7 +265,7 @@ spec:
         severity: info
       annotations:
         summary: >-
-          {{ $labels.workload_namespace }}/{{ $labels.workload }}
+          {{ $name := "" }}{{ range args (print $labels.workload_namespace "/" $labels.workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an unnamed workload" }}
         description: >-
           A workload opens or accepts more connections than its budget, so the metrics of flows are too low for it.
         runbook: >-

@@ -97,7 +97,7 @@ fn run_query(address: SocketAddr, query: &str) -> Result<Vec<Value>> {
     Ok(response["data"]["result"].as_array().cloned().unwrap_or_default())
 }
 
-/// Returns the path of `prometheus` or `promtool`.
+/// Returns the path of `prometheus`, `promtool` or `prometheus-alertmanager`.
 pub fn locate_program(name: &str) -> Result<PathBuf> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(INSTALLED).join(name);
     ensure!(path.is_file(), "cannot find {}; install it with `cargo xtask setup`", path.display());

@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "in a test an unwrap is an assertion with a line number")]
 
+mod alertmanager;
+mod alerts;
 mod collector;
 mod delivery;
 mod http;

@@ -14,7 +14,7 @@ use tracer_daemon::sink::metrics::ExpositionFormat;
 use tracer_lab::prometheus::{Prometheus, locate_program};
 use tracer_program::http_listener::HttpListener;
 
-fn promtool(args: &[&str], folder: &Path, input: &str) -> String {
+pub(crate) fn promtool(args: &[&str], folder: &Path, input: &str) -> String {
     let mut promtool = Command::new(locate_program("promtool").unwrap());
     promtool.args(args).current_dir(folder).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = promtool.spawn().unwrap();
@@ -26,7 +26,7 @@ fn promtool(args: &[&str], folder: &Path, input: &str) -> String {
 }
 
 /// Returns the `spec` of the PrometheusRule, and writes it to `rules.json` for Prometheus.
-fn rules(folder: &Path) -> Value {
+pub(crate) fn rules(folder: &Path) -> Value {
     let shipped = Path::new(env!("CARGO_MANIFEST_DIR")).join("../manifests/components/prometheus-operator/rules.yaml");
     let rule: Value = serde_saphyr::from_str(&fs::read_to_string(shipped).unwrap()).unwrap();
     fs::write(folder.join("rules.json"), rule["spec"].to_string()).unwrap();
@@ -49,17 +49,15 @@ fn each_alert_fires_and_has_a_test() {
     fs::write(folder.path().join("tests.yaml"), tests).unwrap();
     promtool(&["test", "rules", "tests.yaml"], folder.path(), "");
     for rule in rules["groups"][0]["rules"].as_array().unwrap() {
-        let Some(alert) = rule["alert"].as_str() else {
-            let record = rule["record"].as_str().unwrap();
-            assert!(tests.contains(&format!("expr: {record}\n")), "{record} has no test");
-            continue;
-        };
-        assert!(tests.contains(&format!("alertname: {alert}\n")), "{alert} has no test");
+        let name = rule["alert"].as_str().or(rule["record"].as_str()).unwrap();
+        let is_read_by_alert = rules.to_string().matches(name).count() > 1 && rule["record"].is_string();
+        let has_case = crate::alerts::CASES.contains(&format!(" {} ", name.trim_start_matches("MeshTracer")));
+        assert!(tests.contains(&format!(": {name}\n")) || has_case || is_read_by_alert, "{name} has no test");
         // An alert for a metric that does not exist would never fire.
-        let expression = rule["expr"].as_str().unwrap();
-        let start = expression.find("meshtracer_").unwrap();
-        let name = expression[start..].split(|c: char| !(c.is_alphanumeric() || c == '_')).next().unwrap();
-        assert!(CONTRACT.lines().any(|line| line.split(' ').next() == Some(name)), "{alert} uses {name}");
+        let words = rule["expr"].as_str().unwrap().split(|c: char| !(c.is_alphanumeric() || c == '_'));
+        for metric in words.filter(|word| word.starts_with("meshtracer_")) {
+            assert!(CONTRACT.lines().any(|line| line.split(' ').next() == Some(metric)), "{name} uses {metric}");
+        }
     }
 }
 

@@ -78,16 +78,19 @@ pub(super) fn install_grpc_peers(workspace: &Workspace) -> Result<()> {
 }
 
 const PROMETHEUS_PACKAGE: &str = "prometheus";
-const PROMETHEUS_PROGRAMS: [&str; 2] = ["prometheus", "promtool"];
+const ALERTMANAGER_PACKAGE: &str = "prometheus-alertmanager";
+const PROMETHEUS_PROGRAMS: [&str; 3] = ["prometheus", "promtool", "prometheus-alertmanager"];
 
 pub(super) fn missing_prometheus(workspace: &Workspace) -> Option<String> {
     let is_installed = PROMETHEUS_PROGRAMS.iter().all(|program| prometheus_folder(workspace).join(program).is_file());
-    (!is_installed).then(|| "Prometheus and promtool: a Debian package, 19 MB".to_owned())
+    (!is_installed).then(|| "Prometheus, promtool and Alertmanager: Debian packages, 30 MB".to_owned())
 }
 
 pub(super) fn install_prometheus(workspace: &Workspace) -> Result<()> {
     let apt = PrivateApt::new(workspace, PROMETHEUS_PACKAGE, &[debian::STABLE_SUITE])?;
-    let unpacked = apt.unpack(&[PROMETHEUS_PACKAGE.to_owned()])?;
+    let unpacked = apt.unpack(&[PROMETHEUS_PACKAGE, ALERTMANAGER_PACKAGE].map(str::to_owned))?;
+    // Alertmanager needs its templates.
+    move_into_place(&unpacked.join("usr/share/prometheus"), &unpacked.join("usr/bin/share/prometheus"))?;
     move_into_place(&unpacked.join("usr/bin"), &prometheus_folder(workspace))?;
     apt.remove()
 }
