@@ -116,8 +116,7 @@ pub(crate) fn alert_rules() -> impl Iterator<Item = AlertRule> {
 /// rule file for plain Prometheus.
 pub(crate) fn prometheus_rules() -> String {
     let mut yaml = PREFACE.to_owned();
-    let rates = RECORDING_RULES.map(|(name, expression)| (name, expression.to_owned()));
-    let recorded = rates.into_iter().chain(calls::evidence_rules()).try_for_each(|(name, expression)| {
+    let recorded = RECORDING_RULES.iter().try_for_each(|(name, expression)| {
         writeln!(yaml, "    - record: {name}\n      expr: >-\n        {expression}")
     });
     let written = recorded.and_then(|()| alert_rules().try_for_each(|rule| write_alert(&mut yaml, rule)));

@@ -276,13 +276,19 @@ spec:
     Template {
         manifest: "manifests/components/prometheus-operator/rules.yaml",
         action: Some("if .Values.prometheus.operator"),
-        replacements: &[(
-            "  namespace: mesh-tracer",
-            r#"  namespace: {{ .Values.prometheus.ruleNamespace | default .Values.namespace | quote }}
+        replacements: &[
+            (
+                "  namespace: mesh-tracer",
+                r#"  namespace: {{ .Values.prometheus.ruleNamespace | default .Values.namespace | quote }}
   {{- if or .Values.labels .Values.prometheus.ruleLabels }}
   labels: {{ include "mesh-tracer.merge" (list .Values.labels .Values.prometheus.ruleLabels) }}
   {{- end }}"#,
-        )],
+            ),
+            (
+                "mesh-tracer why -A",
+                r#"mesh-tracer why -A{{ if ne .Values.namespace "mesh-tracer" }} --tracer-namespace={{ .Values.namespace }}{{ end }}"#,
+            ),
+        ],
     },
 ];
 

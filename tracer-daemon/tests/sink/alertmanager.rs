@@ -13,22 +13,30 @@ use tracer_lab::prometheus::locate_program;
 const PAGES: [&[&str]; 9] = [
     &["IstiodUnreachable cluster=a subject=shop/istiod"],
     &[
-        "RequestsFailed web>pg>db cluster=a subject=shop/db reason=route-timeout",
-        "FlowsRejected api>?>db cluster=a subject=shop/db",
+        "RequestsFailed web>pg cluster=a subject=shop/pg reason=route-timeout",
+        "RequestsFailed web>pg cluster=a subject=shop/pg reason=no-healthy-upstream cause=outliers-ejected",
+        "RequestsFailed api>pg cluster=a subject=shop/pg reason=no-answer",
+        "FlowsUnanswered web>pg cluster=a subject=shop/pg reason=app-not-listening",
+        "FlowsRejected api>pg cluster=a subject=shop/pg reason=network-policy-denied",
+        "PacketsDropped destination_workload=pg destination_workload_namespace=shop cluster=a subject=shop/pg reason=TCP_LISTEN_OVERFLOW",
     ],
     &["FlowsUnanswered api>?>? cluster=a subject=shop/api"],
     &["DaemonMissing cluster=a instance=n2", "DaemonMissing cluster=a instance=n3"],
     &["DaemonBehind cluster=a"],
     &["EventsLost cluster=a instance=n4"],
-    &["FlowsUnanswered web>?>cart cluster=b subject=shop/cart cause=proxy-out-of-date"],
-    &["PacketsDropped web>pg cluster=b subject=shop/pg"],
-    &["FlowsUnanswered prometheus>mesh-tracer>? cluster=b subject=shop/mesh-tracer traffic=scrape"],
+    &["RequestsFailed web>cart cluster=b subject=shop/cart cause=proxy-out-of-date"],
+    &[
+        "PacketsDropped destination_workload=pg destination_workload_namespace=shop cluster=b subject=shop/pg reason=NETFILTER_DROP",
+    ],
+    &["FlowsUnanswered prometheus>mesh-tracer>? cluster=b subject=shop/mesh-tracer"],
 ];
-const WITHOUT_PAGE: [&str; 6] = [
-    "FlowsUnanswered web>?>cart cluster=a subject=shop/cart cause=proxy-out-of-date",
+const WITHOUT_PAGE: [&str; 8] = [
+    "FlowsUnanswered api>?>istiod cluster=a subject=shop/istiod traffic=control-plane",
+    "RequestsFailed web>pg cluster=a subject=shop/pg reason=no-healthy-upstream",
+    "RequestsFailed web>cart cluster=a subject=shop/cart cause=proxy-out-of-date",
     "RequestsFailed web>pg>? cluster=a subject=shop/pg reason=no-answer",
-    "PacketsDropped web>pg cluster=a subject=shop/pg",
-    "FlowsUnanswered prometheus>mesh-tracer>? cluster=a subject=shop/mesh-tracer traffic=scrape",
+    "PacketsDropped destination_workload=pg destination_workload_namespace=shop cluster=a subject=shop/pg reason=NETFILTER_DROP",
+    "FlowsUnanswered prometheus>mesh-tracer>? cluster=a subject=shop/mesh-tracer",
     "EventsLost cluster=a",
     "PlaintextInMesh web>pg>db cluster=b subject=shop/db severity=info",
 ];
@@ -67,9 +75,9 @@ impl Alertmanager {
         response.split_once("\r\n\r\n").unwrap().1.to_owned()
     }
 
-    /// Returns the rows of each group that the default receiver gets.
+    /// Returns the rows of each group that the user's receiver gets.
     fn list_pages(&self) -> Vec<Vec<String>> {
-        let groups = self.send_request("GET /api/v2/alerts/groups?inhibited=false&receiver=default", "");
+        let groups = self.send_request("GET /api/v2/alerts/groups?inhibited=false&receiver=your-receiver", "");
         let groups: Vec<Value> = serde_json::from_str(&groups).unwrap();
         sort(groups.iter().map(|group| {
             let alerts = group["alerts"].as_array().unwrap();

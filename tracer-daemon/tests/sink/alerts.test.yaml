@@ -73,9 +73,9 @@ tests:
   - alertname: MeshTracerFlowsRejected
     eval_time: 20m
     exp_alerts:
-    - exp_labels: {severity: warning, source_workload: web, source_workload_namespace: shop, destination_workload: es, destination_workload_namespace: search, reason: plaintext-to-strict, cause: port-undeclared, traffic: app, subject: search/es}
+    - exp_labels: {severity: warning, source_workload: web, source_workload_namespace: shop, destination_workload: es, destination_workload_namespace: search, reason: plaintext-to-strict, cause: port-undeclared, subject: search/es}
       exp_annotations:
-        why: mesh-tracer why -A shop/web
+        why: mesh-tracer why -A shop/web --all
         summary: "shop/web -> search/es: plaintext-to-strict (port-undeclared)"
         description: The mesh rejects or stalls connections between two workloads.
         runbook: "docs/reasons.md#plaintext-to-strict"
@@ -84,28 +84,28 @@ tests:
     exp_alerts:
     - exp_labels: {severity: warning, source_workload: web, source_workload_namespace: shop, destination_workload: old, destination_workload_namespace: shop, reason: stale-pod-ip, subject: shop/old}
       exp_annotations:
-        why: mesh-tracer why -A shop/web
+        why: mesh-tracer why -A shop/web --all
         summary: "shop/web -> shop/old: stale-pod-ip"
         description: Connections between two workloads are refused or not answered.
         runbook: "docs/reasons.md#stale-pod-ip"
   - alertname: MeshTracerRequestsFailed
     eval_time: 20m
     exp_alerts:
-    - exp_labels: {severity: warning, source_workload: web, source_workload_namespace: shop, destination_workload: es, destination_workload_namespace: search, reason: keep-alive-race, cause: unknown, traffic: app, subject: search/es}
+    - exp_labels: {severity: warning, source_workload: web, source_workload_namespace: shop, destination_workload: es, destination_workload_namespace: search, reason: keep-alive-race, cause: unknown, subject: search/es}
       exp_annotations:
-        why: mesh-tracer why -A shop/web
+        why: mesh-tracer why -A shop/web --all
         summary: "shop/web -> search/es: keep-alive-race"
         description: Requests between two workloads fail, and not because the application answers with an error.
         runbook: "docs/reasons.md#keep-alive-race"
-    - exp_labels: {severity: warning, source_workload: web, source_workload_namespace: shop, destination_workload: es, destination_workload_namespace: search, reason: no-healthy-upstream, cause: outliers-ejected, traffic: app, subject: search/es}
+    - exp_labels: {severity: warning, source_workload: web, source_workload_namespace: shop, destination_workload: es, destination_workload_namespace: search, reason: no-healthy-upstream, cause: outliers-ejected, subject: search/es}
       exp_annotations:
-        why: mesh-tracer why -A shop/web
+        why: mesh-tracer why -A shop/web --all
         summary: "shop/web -> search/es: no-healthy-upstream (outliers-ejected)"
         description: Requests between two workloads fail, and not because the application answers with an error.
         runbook: "docs/reasons.md#no-healthy-upstream"
-    - exp_labels: {severity: warning, source_workload: web, source_workload_namespace: shop, destination_workload: es, destination_workload_namespace: search, reason: mesh-handshake-failed, cause: unknown, traffic: app, subject: search/es}
+    - exp_labels: {severity: warning, source_workload: web, source_workload_namespace: shop, destination_workload: es, destination_workload_namespace: search, reason: mesh-handshake-failed, cause: unknown, subject: search/es}
       exp_annotations:
-        why: mesh-tracer why -A shop/web
+        why: mesh-tracer why -A shop/web --all
         summary: "shop/web -> search/es: mesh-handshake-failed"
         description: Requests between two workloads fail, and not because the application answers with an error.
         runbook: "docs/reasons.md#mesh-handshake-failed"
@@ -114,16 +114,16 @@ tests:
     exp_alerts:
     - exp_labels: {severity: warning, reason: NETFILTER_DROP, destination_workload: es, destination_workload_namespace: search, subject: search/es}
       exp_annotations:
-        why: mesh-tracer why -A search/es
-        summary: "an outside or unnamed client -> search/es: NETFILTER_DROP"
+        why: mesh-tracer why -A search/es --all
+        summary: "to search/es: NETFILTER_DROP"
         description: The kernel drops packets of connections between pods.
         runbook: "docs/reasons.md#dropped"
   - alertname: MeshTracerPlaintextInMesh
     eval_time: 30m
     exp_alerts:
-    - exp_labels: {severity: info, source_workload: web, source_workload_namespace: shop, destination_workload: es, destination_workload_namespace: search, reason: passthrough, traffic: app, subject: search/es}
+    - exp_labels: {severity: info, source_workload: web, source_workload_namespace: shop, destination_workload: es, destination_workload_namespace: search, reason: passthrough, subject: search/es}
       exp_annotations:
-        why: mesh-tracer why -A shop/web
+        why: mesh-tracer why -A shop/web --all
         summary: "shop/web -> search/es: passthrough"
         description: Connections to pods of the mesh use plaintext, and will fail once the destination is STRICT.
         runbook: "docs/reasons.md#passthrough"
@@ -219,27 +219,44 @@ tests:
   - alertname: MeshTracerFlowsRejected
     eval_time: 20m
     exp_alerts:
-    - exp_labels: {severity: warning, source_workload_namespace: shop, source_workload: web, destination_workload_namespace: data, destination_workload: pg, destination_service_namespace: data, destination_service_name: db, traffic: app, reason: unknown, cause: unknown, subject: data/db}
+    - exp_labels: {severity: warning, source_workload_namespace: shop, source_workload: web, destination_workload_namespace: data, destination_workload: pg, reason: unknown, cause: unknown, subject: data/pg}
       exp_annotations:
-        why: mesh-tracer why -A shop/web
-        summary: "shop/web -> data/db: no certain reason"
+        why: mesh-tracer why -A shop/web --all
+        summary: "shop/web -> data/pg: no certain reason"
         description: The mesh rejects or stalls connections between two workloads.
         runbook: "docs/reasons.md#unknown"
-    - exp_labels: {severity: warning, source_workload_namespace: other, source_workload: web, destination_workload_namespace: unknown, destination_workload: unknown, destination_service_namespace: unknown, destination_service_name: unknown, traffic: scrape, reason: unknown, cause: unknown, subject: other/web}
+    - exp_labels: {severity: warning, source_workload_namespace: other, source_workload: web, destination_workload_namespace: unknown, destination_workload: unknown, reason: unknown, cause: unknown, subject: other/web}
       exp_annotations:
         why: mesh-tracer why -A other/web --all
         summary: "other/web -> an outside or unnamed server: no certain reason"
         description: The mesh rejects or stalls connections between two workloads.
         runbook: "docs/reasons.md#unknown"
-    - exp_labels: {severity: warning, source_workload_namespace: other, source_workload: other, destination_workload_namespace: other, destination_workload: other, destination_service_namespace: other, destination_service_name: other, traffic: app, reason: unknown, cause: unknown, subject: unnamed}
+    - exp_labels: {severity: warning, source_workload_namespace: other, source_workload: other, destination_workload_namespace: other, destination_workload: other, reason: unknown, cause: unknown, subject: unnamed}
       exp_annotations:
-        why: mesh-tracer why -A
+        why: mesh-tracer why -A --all
         summary: "an outside or unnamed client -> an outside or unnamed server: no certain reason"
         description: The mesh rejects or stalls connections between two workloads.
         runbook: "docs/reasons.md#unknown"
-    - exp_labels: {severity: warning, source_workload_namespace: shop, source_workload: a;id, destination_workload_namespace: data, destination_workload: pg, destination_service_namespace: unknown, destination_service_name: unknown, traffic: app, reason: unknown, cause: unknown, subject: data/pg}
+    - exp_labels: {severity: warning, source_workload_namespace: shop, source_workload: a;id, destination_workload_namespace: data, destination_workload: pg, reason: unknown, cause: unknown, subject: data/pg}
       exp_annotations:
-        why: mesh-tracer why -A data/pg
+        why: mesh-tracer why -A data/pg --all
         summary: "an outside or unnamed client -> data/pg: no certain reason"
         description: The mesh rejects or stalls connections between two workloads.
         runbook: "docs/reasons.md#unknown"
+# The summary looks up the Services if the server has no workload.
+- interval: 1m
+  input_series:
+  - series: 'meshtracer_flow_rejections_total{source_workload_namespace="shop",source_workload="web",destination_workload_namespace="unknown",destination_workload="unknown",destination_service_namespace="data",destination_service_name="db",traffic="app",reason="refused",cause="no-ready-endpoint"}'
+    values: 0+60x30
+  - series: 'meshtracer_flow_rejections_total{source_workload_namespace="shop",source_workload="web",destination_workload_namespace="unknown",destination_workload="unknown",destination_service_namespace="data",destination_service_name="cache",traffic="app",reason="refused",cause="no-ready-endpoint"}'
+    values: 0+60x30
+  alert_rule_test:
+  - alertname: MeshTracerFlowsUnanswered
+    eval_time: 20m
+    exp_alerts:
+    - exp_labels: {severity: warning, source_workload_namespace: shop, source_workload: web, destination_workload_namespace: unknown, destination_workload: unknown, reason: refused, subject: shop/web}
+      exp_annotations:
+        why: mesh-tracer why -A shop/web --all
+        summary: "shop/web -> data/cache, data/db: refused"
+        description: Connections between two workloads are refused or not answered.
+        runbook: "docs/reasons.md#refused"

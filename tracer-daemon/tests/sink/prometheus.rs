@@ -50,9 +50,8 @@ fn each_alert_fires_and_has_a_test() {
     promtool(&["test", "rules", "tests.yaml"], folder.path(), "");
     for rule in rules["groups"][0]["rules"].as_array().unwrap() {
         let name = rule["alert"].as_str().or(rule["record"].as_str()).unwrap();
-        let is_read_by_alert = rules.to_string().matches(name).count() > 1 && rule["record"].is_string();
         let has_case = crate::alerts::CASES.contains(&format!(" {} ", name.trim_start_matches("MeshTracer")));
-        assert!(tests.contains(&format!(": {name}\n")) || has_case || is_read_by_alert, "{name} has no test");
+        assert!(tests.contains(&format!(": {name}\n")) || has_case, "{name} has no test");
         // An alert for a metric that does not exist would never fire.
         let words = rule["expr"].as_str().unwrap().split(|c: char| !(c.is_alphanumeric() || c == '_'));
         for metric in words.filter(|word| word.starts_with("meshtracer_")) {

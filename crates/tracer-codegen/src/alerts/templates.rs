@@ -32,11 +32,38 @@ pub(super) fn name_subject() -> String {
     print_name(&[SERVICE, SERVER, CLIENT], "unnamed")
 }
 
-pub(super) fn summarize_call() -> String {
+/// Returns a template that looks up the Services of an alert's calls in `metrics`, and prints the three busiest.
+///
+/// Unlike a label, an annotation can change without restarting the alert's wait.
+fn list_services(metrics: &[&str]) -> String {
+    let labels = [&CLIENT[..], &SERVER, &["reason"]].concat();
+    let matchers = labels.join("=%q,");
+    let values = labels.join(" $labels.");
+    let rates: Vec<_> = metrics.iter().map(|metric| format!("rate({metric}{{%[1]s}}[5m]) > 0")).collect();
+    let query = format!("topk(3, sum by ({}) ({}))", SERVICE.join(", "), rates.join(" or "));
+    [
+        "{{ range $index, $service := ",
+        &format!(r#"printf "{matchers}=%q,cause=~%q,destination_service_name!~'unknown|other|'" "#),
+        &format!(r#"$labels.{values} (or $labels.cause ".*") | printf "{query}" | query "#),
+        r#"| sortByLabel "destination_service_name" }}{{ if $index }}, {{ end }}"#,
+        "{{ $service.Labels.destination_service_namespace }}/{{ $service.Labels.destination_service_name }}",
+        "{{ else }}an outside or unnamed server{{ end }}",
+    ]
+    .concat()
+}
+
+pub(super) fn summarize_drops() -> String {
+    ["to ", &print_name(&[SERVER], "an outside or unnamed server"), ": {{ $labels.reason }}"].concat()
+}
+
+pub(super) fn summarize_call(metrics: &[&str]) -> String {
     [
         &print_name(&[CLIENT], "an outside or unnamed client"),
         " -> ",
-        &print_name(&[SERVICE, SERVER], "an outside or unnamed server"),
+        &choose_name(&[SERVICE, SERVER]),
+        "{{ with $name }}{{ . }}{{ else }}",
+        &list_services(metrics),
+        "{{ end }}",
         r#": {{ reReplaceAll "^(unknown|other)$" "no certain reason" $labels.reason }}"#,
         r#"{{ if not (match "^(unknown|other|)$" $labels.cause) }} ({{ $labels.cause }}){{ end }}"#,
     ]
@@ -44,12 +71,9 @@ pub(super) fn summarize_call() -> String {
 }
 
 /// Returns the command that explains the calls. It prefers the client, which usually has fewer peers than the server.
-pub(super) fn suggest_why(flags: &str) -> String {
-    [
-        &choose_name(&[CLIENT, SERVICE, SERVER]),
-        "mesh-tracer why -A{{ with $name }} {{ . }}{{ end }}",
-        r#"{{ if not (match "^(app|)$" $labels.traffic) }} --all{{ end }}"#,
-        flags,
-    ]
-    .concat()
+///
+/// An alert sums all kinds of `traffic`, so the command needs `--all`. The chart and `mesh-tracer install` add
+/// `--tracer-namespace` after the text `mesh-tracer why -A`.
+pub(super) fn suggest_why() -> String {
+    [&choose_name(&[CLIENT, SERVICE, SERVER]), "mesh-tracer why -A{{ with $name }} {{ . }}{{ end }} --all"].concat()
 }

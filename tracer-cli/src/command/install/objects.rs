@@ -7,7 +7,7 @@ use super::plan::{ISTIO_NAMESPACE, InstallPlan};
 use super::platform::Platform;
 use super::prometheus::MonitorPlacement;
 use super::selector::Labels;
-use super::survey::items;
+use super::survey::{NAME, items};
 use serde_json::{Value, json};
 use tracer_kube::watch::Rbac;
 use tracer_objects::IstioInstallation;
@@ -100,10 +100,26 @@ fn adapt_object(mut object: Value, plan: &InstallPlan) -> Option<Value> {
                 object["spec"]["namespaceSelector"] = json!({ "matchNames": [plan.namespace] });
             }
         }
-        "PrometheusRule" => place_object(&mut object, plan.rules.as_ref()?),
+        "PrometheusRule" => {
+            place_object(&mut object, plan.rules.as_ref()?);
+            adapt_why_commands(&mut object, &plan.namespace);
+        }
         _ => {}
     }
     Some(object)
+}
+
+/// Adds mesh-tracer's namespace to the command of each alert, unless it is the default.
+fn adapt_why_commands(object: &mut Value, namespace: &str) {
+    const COMMAND: &str = "mesh-tracer why -A";
+    if namespace == NAME {
+        return;
+    }
+    for rule in object["spec"]["groups"][0]["rules"].as_array_mut().into_iter().flatten() {
+        if let Some(Value::String(why)) = rule.pointer_mut("/annotations/why") {
+            *why = why.replace(COMMAND, &format!("{COMMAND} --tracer-namespace={namespace}"));
+        }
+    }
 }
 
 fn place_object(object: &mut Value, MonitorPlacement { namespace, labels }: &MonitorPlacement) {
@@ -145,5 +161,20 @@ fn adapt_pod(pod: &mut Value, plan: &InstallPlan) {
 pub(crate) fn remove_field(object: &mut Value, key: &str) {
     if let Some(fields) = object.as_object_mut() {
         fields.remove(key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_of_alerts_name_a_namespace_that_is_not_the_default() {
+        let mut rules =
+            parse_manifest(MANIFESTS).into_iter().find(|object| object["kind"] == "PrometheusRule").unwrap();
+        adapt_why_commands(&mut rules, NAME);
+        assert!(!rules.to_string().contains("--tracer-namespace"));
+        adapt_why_commands(&mut rules, "obs");
+        assert!(rules.to_string().contains("mesh-tracer why -A --tracer-namespace=obs"));
     }
 }
