@@ -218,6 +218,8 @@ impl ListWatch {
             _ => false,
         };
         if !can_list_help {
+            // Any failure ends the turn of the ordinary list. Otherwise, an overloaded server would get only those.
+            self.failed_lists += u32::from(self.is_ordinary_list_due());
             self.watch_failing_since = None;
         } else if matches!(self.state, ListWatchState::Listed { .. }) {
             let now = clock::ktime();
@@ -230,9 +232,12 @@ impl ListWatch {
         }
     }
 
+    fn is_ordinary_list_due(&self) -> bool {
+        (self.failed_lists + 1).is_multiple_of(ORDINARY_LIST_PERIOD)
+    }
+
     fn is_next_list_streaming(&self) -> bool {
-        let is_ordinary_due = (self.failed_lists + 1).is_multiple_of(ORDINARY_LIST_PERIOD);
-        self.streaming && !self.retries_without_streaming && !is_ordinary_due
+        self.streaming && !self.retries_without_streaming && !self.is_ordinary_list_due()
     }
 
     /// Takes one step of the state machine. Returns `None` if the step produces no event.

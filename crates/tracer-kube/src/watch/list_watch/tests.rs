@@ -80,6 +80,19 @@ async fn a_failing_server_gets_one_request_for_each_delay() {
 }
 
 #[tokio::test]
+async fn streaming_lists_follow_an_ordinary_list_that_is_refused_or_times_out() {
+    for refusal in REFUSALS {
+        let (server, mut watch) = start_list(&[FAILURE, FAILURE, refusal]);
+        read_errors(&mut watch, 6).await;
+        assert_eq!(classify_requests(&server), ["stream", "stream", "list", "stream", "stream", "stream"]);
+    }
+    let (_server, mut watch) = start_list(&[FAILURE]);
+    read_errors(&mut watch, 2).await;
+    watch.note_failure(ApiErrorKind::Unreachable, false);
+    assert!(watch.is_next_list_streaming());
+}
+
+#[tokio::test]
 async fn a_list_replaces_a_watch_only_after_lasting_errors() {
     for failure in [FAILURE, ERROR_EVENT, EMPTY] {
         let (server, mut watch) = start_watch(&[failure, failure, failure, FAILURE, FAILURE, PAGE, failure]);
