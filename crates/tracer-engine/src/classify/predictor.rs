@@ -12,7 +12,8 @@ use std::sync::Arc;
 use tracer_istio::mesh::capture::captures_inbound;
 use tracer_istio::mesh::facts::{CaptureRules, Enrolment, InterceptionMode, Pod};
 use tracer_istio::mesh::index::{AddressOwner, Index};
-use tracer_istio::net::{CgroupId, Endpoint, Ktime, SocketOrigin};
+use tracer_istio::net::{CgroupId, Endpoint, HBONE_PORT, Ktime, SocketOrigin};
+use tracer_istio::verdict::Reason;
 use tracer_istio::walk::outcome::{ArrivalEnd, Call, ClientBytes, HopBytes, HopTarget, Outcome};
 use tracer_istio::walk::walk_mesh;
 
@@ -137,7 +138,15 @@ impl RoutePredictor for FactsPredictor<'_> {
     fn expects_connection(&mut self, flow: &FlowView<'_>, to: Endpoint, time: Ktime) -> bool {
         let (payload, first_bytes) = (flow.root.client_payload_by(time), self.first_bytes);
         let sends = payload.map_or(ClientBytes::Unknown, calls::client_bytes);
+        let misses = self.index.count_misses();
         let Some(outcomes) = self.outcomes(flow, sends, Some(to)) else { return true };
+        // The first call to a Service opens its tunnel before the endpoints are read on demand.
+        if to.port == HBONE_PORT
+            && self.index.count_misses() != misses
+            && outcomes.iter().all(|outcome| outcome.reason == Reason::NoHealthyUpstream)
+        {
+            return true;
+        }
         // A proxy that detects the protocol waits for the first payload before it connects.
         let connects = |outcome: &Outcome| {
             let can_connect = payload.is_some() || !outcome.path.source_sniffs || !first_bytes;

@@ -6,12 +6,14 @@ use crate::lab::{Cluster, Lab, endpoint, flows, ip, key, run_attached_at};
 use crate::wire::{Connection, Process, Sender, payloads};
 use std::net::Ipv4Addr;
 use std::time::Duration;
+use tracer_engine::Input;
 use tracer_engine::record::{FlowOutcome, FlowRecord, Record, Reporter, Traffic};
 use tracer_engine::socket::{ConnectError, Payload};
 use tracer_istio::mesh::facts::{
     AmbientCapture, Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Enrolment,
     Fact, MtlsMode, Pod,
 };
+use tracer_istio::mesh::index::FactRequest;
 use tracer_istio::net::Endpoint;
 use tracer_istio::verdict::{Basis, Cause, Class, Reason, Security, Symptom};
 
@@ -262,6 +264,34 @@ fn finds_out_that_a_policy_denies_a_connection_in_a_tunnel() {
             assert_verdict(denied, Reason::AmbientPolicyDenied, None, Security::MutualTls);
             assert_eq!(denied.verdict.basis, basis);
         }
+    }
+}
+
+#[test]
+fn joins_a_tunnel_that_opens_before_the_endpoints_are_read() {
+    for has_sent in [true, false] {
+        let mut lab = Lab::new(denying(&["9000"]).vip(
+            "amb/web",
+            "10.96.0.7",
+            &[(&SERVER[4..], "10.244.1.81")],
+            &[("tcp", 80, 9000)],
+        ));
+        let mut app = connect_captured(&mut lab, CLIENT, "10.96.0.7:80");
+        let _open = open_tunnel(&mut lab);
+        if has_sent {
+            lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
+        }
+        lab.wire.close(&app, Sender::Server);
+        let mut engine = lab.engine_on_demand(&[CLIENT]);
+        for event in lab.wire.events.iter().filter(|event| event.socket.owner.netns.0 == lab.netns(CLIENT)) {
+            engine.handle(Input::Socket(event.clone()), &mut |_| {});
+        }
+        for delta in lab.cluster.answer(&FactRequest::Namespace("amb".into())) {
+            engine.handle(Input::Facts { at: lab.wire.now, delta }, &mut |_| {});
+        }
+        let records = lab.answer_requests(&mut engine, &[], |request, _| lab.cluster.answer(request));
+        assert_verdict(only_flow(&records), Reason::AmbientPolicyDenied, None, Security::MutualTls);
+        assert_eq!(only_flow(&records).handshake, only_flow(&lab.records_of(&[SERVER])).handshake);
     }
 }
 
