@@ -258,7 +258,10 @@ impl RecordStream {
 }
 
 impl SourceLine {
-    pub(crate) fn new(text: String) -> Self {
+    pub(crate) fn new(mut text: String) -> Self {
+        if let std::borrow::Cow::Owned(hidden) = tracer_text::hide_passwords(&text) {
+            text = hidden;
+        }
         let parsed = tracer_api::read_line(&text);
         Self { text, parsed }
     }

@@ -9,7 +9,7 @@ use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tracer_program::daemon_args::RunArgs;
 use tracer_program::exit::CommandError;
-use tracer_system::memory;
+use tracer_system::{memory, process};
 use tracing::{info, warn};
 
 /// The number of threads that read kernel events and answer requests. The documentation of the module `app` lists the
@@ -23,6 +23,9 @@ struct Signals {
 
 pub fn run(args: RunArgs) -> Result<(), CommandError> {
     memory::tune_malloc();
+    if let Err(error) = process::forbid_core_files() {
+        warn!("cannot turn core files off: {error}; after a crash, such a file can contain the daemon's token");
+    }
     let config = DaemonConfig::try_from(args).map_err(CommandError::input)?;
     let runtime = Builder::new_multi_thread()
         .worker_threads(WORKER_THREADS)

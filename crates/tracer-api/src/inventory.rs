@@ -142,7 +142,10 @@ impl InventoryLine {
     }
 
     pub fn from_line(line: &[u8]) -> Result<Self, serde_json::Error> {
-        read_json(line)
+        match str::from_utf8(line) {
+            Ok(text) => read_json(tracer_text::hide_passwords(text).as_bytes()),
+            Err(_) => read_json(line),
+        }
     }
 }
 

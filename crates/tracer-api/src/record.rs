@@ -511,7 +511,7 @@ impl std::ops::AddAssign for Loss {
 
 /// Parses a line of a journal or of the live stream.
 pub fn read_line(line: &str) -> Result<Line, InvalidLine> {
-    let invalid = match read_json::<Record>(line.as_bytes()) {
+    let invalid = match read_json::<Record>(tracer_text::hide_passwords(line).as_bytes()) {
         Ok(record) if record.version == VERSION => return Ok(Line::Record(Box::new(record))),
         Ok(record) => return Err(InvalidLine::Version(record.version)),
         Err(invalid) => invalid,

@@ -13,7 +13,7 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::mem;
 use tracer_api::{DroppedPackets, Evidence, Leg, Line, Record, read_line, split_time};
-use tracer_text::read_json;
+use tracer_text::{hide_passwords, read_json};
 
 /// The number of bytes of text in one cache. The parsed values take about twice as much.
 const CACHE_BYTES: usize = 8 << 20;
@@ -122,7 +122,9 @@ impl RecordCache {
                 record.handshake.as_ref() == Some(placeholder) && record.bytes_sent.to_string() == *placeholder;
             (has_placeholders && record.repeated.is_none()).then_some(record)
         })?;
-        let details = self.details.find_or_parse(|text| read_json(&[b"{".as_slice(), text.get(1..)?].concat()).ok())?;
+        let details = self.details.find_or_parse(|text| {
+            read_json(["{", &hide_passwords(str::from_utf8(text.get(1..)?).ok()?)].concat().as_bytes()).ok()
+        })?;
         let record = &mut *call.value;
         (record.time, record.client.port, record.repeated) = (own.time, own.client_port, repeated);
         (record.connect_us, record.bytes_sent, record.bytes_received) =

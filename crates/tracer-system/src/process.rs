@@ -1,5 +1,6 @@
 //! The memory, file descriptors and CPU time of this process, and the names of the host and its kernel.
 
+use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use rustix::time::{ClockId, clock_gettime};
 use std::collections::HashMap;
 use std::fs;
@@ -55,6 +56,11 @@ fn parse_map(fdinfo: &str) -> Option<(u64, u64)> {
     find("map_id:").zip(find("memlock:"))
 }
 
+/// Keeps the kernel from writing a core file of this process. `RLIMIT_CORE` would not apply to a handler behind a pipe.
+pub fn forbid_core_files() -> io::Result<()> {
+    Ok(set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
+}
+
 /// Returns the name of the host, which is usually also the name of the Kubernetes node.
 pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
@@ -86,7 +92,9 @@ mod tests {
     }
 
     #[test]
-    fn reads_the_usage_of_this_process() {
+    fn reads_the_usage_of_a_process_without_core_files() {
+        forbid_core_files().unwrap();
+        assert_eq!(rustix::process::dumpable_behavior(), Ok(DumpableBehavior::NotDumpable));
         let usage = ProcessUsage::now().unwrap();
         assert!(usage.rss >= usage.rss_anon && usage.rss_anon > 0, "{usage:?}");
         assert!(read_rss_anon().is_some_and(|bytes| bytes > 0));

@@ -8,12 +8,14 @@
 
 mod document;
 mod guard;
+mod passwords;
 
 pub use document::{
     commands, describe_json_error, describe_yaml_error, embedded_document, escape_json, lines, read_json,
     read_question, uncounted_text,
 };
 pub use guard::{InputGuard, InputLimits, UNGUARDED};
+pub use passwords::hide_passwords;
 
 use arcstr::ArcStr as Name;
 use std::borrow::Cow;
@@ -36,13 +38,15 @@ const MESSAGE: usize = 1024;
 /// text with a replaced character never equals a valid name.
 const REPLACEMENT: char = '\u{fffd}';
 
-/// Cleans a `Host` header, an `:authority` or a TLS server name (SNI).
+/// Cleans a `Host` header, an `:authority` or a TLS server name (SNI), and hides a user and a password in it.
 ///
 /// If the text is too long, only its end is kept. A wildcard such as `*.shop` matches the end of a host, and the kept
 /// part is longer than any valid wildcard. So the shortened text matches the same wildcards as the original.
 pub fn host(text: &str) -> Name {
     const LIMIT: usize = DNS_NAME + PORT;
     const MARK: &str = "...";
+    let hidden = text.rsplit_once('@').map(|(_, host)| format!("{}@{host}", passwords::HIDDEN));
+    let text = hidden.as_deref().unwrap_or(text);
     match text.char_indices().rev().nth(LIMIT - 1) {
         None | Some((0, _)) => clean(text).into(),
         Some(_) => {

@@ -16,6 +16,7 @@ mod impact;
 mod input_files;
 mod observe;
 mod page;
+mod passwords;
 mod replay;
 mod repositories;
 mod setup;

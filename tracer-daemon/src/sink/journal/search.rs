@@ -323,14 +323,16 @@ fn time_of(line: &[u8]) -> &[u8] {
     split_time(line).map_or(&[], |(time, _)| time)
 }
 
-/// Appends a line of a file. Another program may have written bytes into the file that control a terminal.
+/// Appends a line of a file. Another program may have written bytes into the file that control a terminal, and an
+/// older release a password.
 fn add_cleaned(chunk: &mut Vec<u8>, line: &[u8]) {
     let text = line.trim_ascii_end();
     // Unlike `all`, `fold` has no early exit, so the compiler can check many bytes at once.
-    if text.iter().fold(true, |is_plain, byte| is_plain & matches!(byte, b' '..=b'~')) {
+    if text.iter().fold(true, |is_plain, byte| is_plain & matches!(byte, b' '..=b'~') & (*byte != b'@')) {
         chunk.extend_from_slice(text);
     } else {
-        chunk.extend_from_slice(tracer_text::escape_json(&String::from_utf8_lossy(text)).as_bytes());
+        let text = String::from_utf8_lossy(text);
+        chunk.extend_from_slice(tracer_text::escape_json(&tracer_text::hide_passwords(&text)).as_bytes());
     }
     chunk.push(b'\n');
 }
