@@ -157,7 +157,7 @@ const MAX_LOOSE_LEGS: usize = 16;
 
 /// How long the index remembers that a pod had an address, after the pod gave it up. `explain` needs this history to
 /// simulate earlier flows again. A shorter limit applies to new flows: a new flow is attributed to a deleted pod only
-/// if the pod was deleted in the last five minutes (`TOMBSTONE_LIFETIME`).
+/// if the pod was deleted, or a connect to it failed, in the last five minutes (`TOMBSTONE_LIFETIME`).
 const OWNER_LIFETIME: Duration = Duration::from_hours(1);
 
 /// The largest number of objects with unreadable values that one record names.
@@ -372,6 +372,7 @@ impl Engine {
         let Socket { local, remote, .. } = &event.socket;
         let is_missing = match event.change {
             _ if remote.ip.is_loopback() || flow::is_inbound_passthrough(remote.ip) => false,
+            SocketChange::ConnectFailed { .. } if self.index.note_failed_connect(remote.ip, event.at) => true,
             SocketChange::Connected { .. } | SocketChange::ConnectFailed { .. } => {
                 self.index.need_destination(remote.ip, event.at)
             }

@@ -9,7 +9,7 @@ use super::{connects, cuts, gateway, lifecycle, local_reply, network};
 use crate::flow::SocketRole;
 use crate::record::LegKind;
 use crate::replies::{self, Feature, Features, Inquiry, LocalReply, Naming};
-use crate::socket::HttpResponse;
+use crate::socket::{HttpResponse, ResponseBody};
 use crate::writer::{Marks, Prescribed, Proxy, possible_writers};
 use std::time::Duration;
 use tracer_istio::limits::{self, Setting};
@@ -46,8 +46,10 @@ pub(super) fn explain_at(case: &Case<'_>, head: HttpResponse) -> Option<Finding>
         return Some(finding);
     }
     let writer = if from_app.is_some() { Some(Component::Application) } else { writers.only() };
+    let is_server_error =
+        head.status >= 500 || matches!(case.seen.sign, Sign::Answer(error) if error.is_grpc_server_error());
     if writer == Some(Component::Application) {
-        return (head.status >= 500).then(|| app_error(case, from_app));
+        return is_server_error.then(|| app_error(case, from_app));
     }
     // Applications answer 4xx all the time. One that may be theirs counts only if a header or a route points to a proxy.
     let is_predicted = case.outcomes.iter().any(|outcome| {
@@ -56,7 +58,9 @@ pub(super) fn explain_at(case: &Case<'_>, head: HttpResponse) -> Option<Finding>
             && (head.body.is_none() || head.empty_body == Some(true) || has_own_body)
     });
     if head.status < 500 && writers.application && writers.marks != Marks::Own && !is_predicted {
-        return None;
+        // Envoy's own UNIMPLEMENTED, for a call without a route, has no message.
+        let is_of_app = head.body == Some(ResponseBody::Other);
+        return is_server_error.then(|| if is_of_app { app_error(case, None) } else { Finding::default() });
     }
     let finding = match replies::find_by_phrase(head.status, head.body) {
         Some(row) => by_phrase(case, row, writer),

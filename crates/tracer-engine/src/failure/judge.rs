@@ -11,6 +11,10 @@ use tracer_istio::verdict::Reason;
 /// Returns what explains the failure, or `None` if it was none.
 pub(super) fn judge(case: &Case<'_>) -> Option<Finding> {
     let finding = match case.seen.sign {
+        // Only a message that is too large has these two statuses. It can be in trailers, which lack Envoy's marks.
+        Sign::Answer(AnswerError::Response { head, grpc_status: Some(8) }) if head.status == 500 => {
+            answers::app_error(case, None)
+        }
         Sign::Answer(AnswerError::Response { head, .. }) => answers::explain(case, head)?,
         Sign::Answer(AnswerError::Trailers { .. }) => answers::app_error(case, None),
         Sign::Answer(AnswerError::StreamReset(_) | AnswerError::GoAway(_)) => answers::explain_reset(case),

@@ -322,9 +322,9 @@ impl Sighting {
         let error =
             answer.error.filter(|_| (answer.direction == Direction::Received) == (view.side == Side::Client))?;
         let count = match error {
+            _ if error.is_grpc_server_error() => 1,
             AnswerError::Response { head, .. } => u64::from(disguises.may_be_failure(head, view.is_primary)),
-            // UNKNOWN, INTERNAL, UNAVAILABLE and DATA_LOSS. The other statuses blame the call, like a 4xx.
-            AnswerError::Trailers { grpc_status } => u64::from(matches!(grpc_status, 2 | 13..=15)),
+            AnswerError::Trailers { .. } => 0,
             // gRPC's servers cancel a call when its deadline has passed. The caller's node knows whose deadline it was.
             AnswerError::StreamReset(code) | AnswerError::StreamCut(code) => {
                 u64::from(code != CANCEL || view.is_primary)

@@ -142,6 +142,17 @@ pub struct Stall {
     pub dialogue: Option<Dialogue>,
 }
 
+impl AnswerError {
+    /// Returns whether this is UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE or DATA_LOSS, which are the
+    /// server's errors in OpenTelemetry's conventions for gRPC. The other statuses blame the call, like a 4xx.
+    pub(crate) fn is_grpc_server_error(self) -> bool {
+        let (Self::Trailers { grpc_status } | Self::Response { grpc_status: Some(grpc_status), .. }) = self else {
+            return false;
+        };
+        matches!(grpc_status, 2 | 4 | 12..=15)
+    }
+}
+
 impl Protocol {
     pub fn is_http(self) -> bool {
         matches!(self, Self::Http1 | Self::Http2)

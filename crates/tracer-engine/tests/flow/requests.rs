@@ -5,9 +5,11 @@ mod announced;
 mod changes;
 mod cut_answers;
 mod first;
+mod grpc;
 mod no_answer;
 mod purposes;
 mod replies;
+mod stale_address;
 mod streams;
 mod traps;
 

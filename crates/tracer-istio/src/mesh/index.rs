@@ -129,6 +129,14 @@ impl Index {
         self.latest_change = self.latest_change.max(at);
     }
 
+    /// Keeps the tombstone of an address, so that calls to a deleted pod keep their reason for as long as they go on.
+    ///
+    /// A pod that is not watched may get the address meanwhile, so this requests the pods there every few minutes.
+    /// Returns whether it has.
+    pub fn note_failed_connect(&mut self, ip: IpAddr, at: Ktime) -> bool {
+        self.addresses.note_failed_connect(ip, at) && self.need_pods_at(ip, at)
+    }
+
     /// Removes tombstones that are too old at `now`. This only frees memory, because look-ups ignore such tombstones.
     pub fn expire(&mut self, now: Ktime) {
         self.addresses.expire(now);

@@ -17,7 +17,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a pod that no longer exists still counts as the last owner of its address.
+/// How long a pod that no longer exists still counts as the last owner of its address, after its end or after the
+/// last failed connect to that address.
 const TOMBSTONE_LIFETIME: Duration = Duration::from_mins(5);
 
 /// The limit on the number of current and former owners that are kept for one address. Former owners are needed to
@@ -210,6 +211,10 @@ impl AddressTable {
         }
     }
 
+    pub(super) fn note_failed_connect(&mut self, ip: IpAddr, at: Ktime) -> bool {
+        self.histories.get_mut(ip).is_some_and(|history| history.note_failed_connect(at))
+    }
+
     /// Removes tombstones that are too old at `now`.
     pub(super) fn expire(&mut self, now: Ktime) {
         self.histories.retain(|history| history.expire(now));
@@ -331,6 +336,8 @@ pub(super) struct Assignment {
     /// Whether the pod can get the address back. This is true if an update showed the pod as live but without the
     /// address. That update may have been stale, because a watch can lag behind.
     can_resume: bool,
+    /// The last failed connect to the address since `until`, or 0.
+    missed_at: Ktime,
 }
 
 /// An [`Assignment`] by reference, for both variants of [`AddressHistory`].
@@ -339,6 +346,7 @@ struct AssignmentRef<'a> {
     pod: &'a Arc<Pod>,
     from: Ktime,
     until: Option<Ktime>,
+    missed_at: Ktime,
 }
 
 impl AddressHistory {
@@ -368,7 +376,13 @@ impl AddressHistory {
                 // assignment at that deletion.
                 let deleted = assignments.iter().filter(|previous| from == Ktime(0) && !previous.pod.gone);
                 let from = deleted.filter_map(|previous| previous.until).max().unwrap_or(from);
-                assignments.push(Assignment { pod: Arc::clone(pod), from, until, can_resume: false });
+                assignments.push(Assignment {
+                    pod: Arc::clone(pod),
+                    from,
+                    until,
+                    can_resume: false,
+                    missed_at: Ktime(0),
+                });
             }
         });
     }
@@ -399,6 +413,21 @@ impl AddressHistory {
         }
     }
 
+    /// Renews the tombstone of the last owner, unless a pod has the address. Returns whether it has outlived a further
+    /// `TOMBSTONE_LIFETIME` since the last renewal.
+    fn note_failed_connect(&mut self, at: Ktime) -> bool {
+        if let Self::Several(assignments) = self
+            && assignments.iter().all(|own| own.until.is_some_and(|until| until <= at))
+            && let Some(last) = assignments.iter_mut().max_by_key(|own| own.until).filter(|last| !last.is_expired(at))
+        {
+            let lifetimes = |time: Ktime| time.since(last.until.unwrap_or(at)).as_secs() / TOMBSTONE_LIFETIME.as_secs();
+            let has_outlived = lifetimes(at) > lifetimes(last.missed_at);
+            last.missed_at = last.missed_at.max(at);
+            return has_outlived;
+        }
+        false
+    }
+
     /// Removes outdated assignments. Returns whether any remains.
     pub(super) fn expire(&mut self, now: Ktime) -> bool {
         if let Self::Several(_) = self {
@@ -419,7 +448,9 @@ impl AddressHistory {
             return Some(owner);
         }
         let is_tombstone = |assignment: &AssignmentRef<'_>| {
-            assignment.until.is_some_and(|until| until <= at && at.since(until) < TOMBSTONE_LIFETIME)
+            assignment
+                .until
+                .is_some_and(|until| until <= at && at.since(until.max(assignment.missed_at)) < TOMBSTONE_LIFETIME)
         };
         if let Some(last) = self.assignments().filter(is_tombstone).max_by_key(|assignment| assignment.until) {
             return Some(AddressOwner::Tombstone(last.pod));
@@ -464,17 +495,25 @@ impl AddressHistory {
 
     fn assignments(&self) -> impl Iterator<Item = AssignmentRef<'_>> {
         let (single, several) = match self {
-            Self::Single { pod, from } => (Some(AssignmentRef { pod, from: *from, until: None }), &[][..]),
+            Self::Single { pod, from } => {
+                (Some(AssignmentRef { pod, from: *from, until: None, missed_at: Ktime(0) }), &[][..])
+            }
             Self::Several(several) => (None, &several[..]),
         };
-        let several =
-            several.iter().map(|Assignment { pod, from, until, .. }| AssignmentRef { pod, from: *from, until: *until });
+        let several = several.iter().map(|own| AssignmentRef {
+            pod: &own.pod,
+            from: own.from,
+            until: own.until,
+            missed_at: own.missed_at,
+        });
         single.into_iter().chain(several)
     }
 
     fn update(&mut self, edit: impl FnOnce(&mut Assignments)) {
         let mut assignments: Assignments = match std::mem::take(self) {
-            Self::Single { pod, from } => smallvec![Assignment { pod, from, until: None, can_resume: false }],
+            Self::Single { pod, from } => {
+                smallvec![Assignment { pod, from, until: None, can_resume: false, missed_at: Ktime(0) }]
+            }
             Self::Several(assignments) => *assignments,
         };
         edit(&mut assignments);
@@ -494,7 +533,7 @@ impl Default for AddressHistory {
 
 impl Assignment {
     fn is_expired(&self, now: Ktime) -> bool {
-        self.until.is_some_and(|until| now.since(until) >= TOMBSTONE_LIFETIME)
+        self.until.is_some_and(|until| now.since(until.max(self.missed_at)) >= TOMBSTONE_LIFETIME)
     }
 }
 
