@@ -8,6 +8,7 @@ use aya_ebpf::macros::map;
 use aya_ebpf::maps::Array;
 use aya_ebpf::programs::SkBuffContext;
 use tracer_common::budget::shed;
+pub use tracer_common::dialogue::ticks_since;
 use tracer_common::dialogue::{AnswerBody, Dialogue, TICK_SHIFT, answer_state};
 use tracer_common::{Event, MAX_FIRST_BYTES, direction, kind};
 
@@ -68,12 +69,6 @@ extern "C" fn take_step<S: Step>(
 #[inline(always)]
 pub fn to_ticks(nanoseconds: u64) -> u32 {
     (nanoseconds >> TICK_SHIFT) as u32 | 1
-}
-
-/// Returns the ticks between two times. If two CPUs read the clock in the same jiffy, `now` can be the earlier one.
-#[inline(always)]
-pub fn ticks_since(earlier: u32, now: u32) -> u32 {
-    now.wrapping_sub(earlier).cast_signed().max(0).cast_unsigned()
 }
 
 /// Returns by how much one wrapping count exceeds another.
@@ -140,24 +135,25 @@ impl Payload<'_> {
         }
     }
 
-    /// Emits an answer with `length` bytes from the position `at`, or with the first `MAX_FIRST_BYTES` of them.
+    /// Emits an answer with `length` bytes from the position `at`, or with the first `MAX_FIRST_BYTES` of them. Returns
+    /// false if it was only counted, as shed or as lost.
     #[inline(always)]
-    pub fn emit(&mut self, body: &AnswerBody, at: u32, length: u32) {
+    pub fn emit(&mut self, body: &AnswerBody, at: u32, length: u32) -> bool {
         if !budget::admit(self.socket, if body.status == 0 { shed::UNREAD } else { shed::ERROR_ANSWERS }) {
-            return;
+            return false;
         }
         let bytes = PayloadSpan { offset: self.segment.offset + at, length, ..self.segment };
         if length <= TINY_ANSWER as u32 {
-            self.emit_sized::<TINY_ANSWER>(body, bytes);
+            self.emit_sized::<TINY_ANSWER>(body, bytes)
         } else if length <= SHORT_ANSWER as u32 {
-            self.emit_sized::<SHORT_ANSWER>(body, bytes);
+            self.emit_sized::<SHORT_ANSWER>(body, bytes)
         } else {
-            self.emit_sized::<MAX_FIRST_BYTES>(body, bytes);
+            self.emit_sized::<MAX_FIRST_BYTES>(body, bytes)
         }
     }
 
     #[inline(always)]
-    fn emit_sized<const N: usize>(&self, body: &AnswerBody, bytes: PayloadSpan) {
+    fn emit_sized<const N: usize>(&self, body: &AnswerBody, bytes: PayloadSpan) -> bool {
         let context = EventContext { at: ring::now(), cookie: self.socket.cookie, socket: &self.socket.info };
         context.emit_with::<AnswerRecord<N>>(kind::ANSWER, |record| {
             // SAFETY: `record` points at a reserved record of this very type; `copy` writes at most N bytes.
@@ -168,7 +164,7 @@ impl Payload<'_> {
                 (*record).event.body.length = length.unwrap_or(0);
                 length.is_some() || bytes.length == 0
             }
-        });
+        })
     }
 }
 

@@ -142,7 +142,10 @@ pub fn adopt_open(cookie: u64, sk: Sock, sending: u32) {
         return;
     }
     let (new, is_in_scope) = NewSocket::read(&mut place, sk, tcp.local_port());
-    let Some(socket) = (if is_in_scope { new.insert(cookie) } else { None }) else { return live_sockets::skip(cookie) };
+    if !is_in_scope {
+        return live_sockets::skip(cookie);
+    }
+    let Some(socket) = new.insert(cookie) else { return ring::increment(counter::UNTRACKED_SEGMENTS) };
     let at = ring::now();
     if !is_fresh_child(tcp, sending) {
         budget::charge_connection(socket, at);

@@ -11,7 +11,11 @@ use crate::answers::{Payload, ticks_since, to_ticks};
 use crate::live_sockets::{TrackedSocket, argument};
 use crate::packet::{PayloadSpan, TcpSegment, read_words, starts_http2};
 use crate::ring::{self, SharedWord};
-use crate::{http1, http2, waits};
+use crate::{http1, http2, late_http2, waits};
+
+/// The largest distance of `turn_start` from the latest segment, so that sequence numbers can be compared with it. It is
+/// TCP's largest window, so a process has read all that is further back.
+const MAX_TURN: u32 = 1 << 30;
 
 /// The last reading of the clock: the time in ticks in the upper half, and its jiffy in the lower half.
 static CLOCK: SharedWord = SharedWord::new(0);
@@ -45,8 +49,11 @@ pub fn follow_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: 
     }
     let new_bytes = if is_first { segment.length } else { end.wrapping_sub(expected) };
     let Some(begins_turn) = note_payload(socket, segment.payload(), direction, (new_bytes, is_first)) else { return };
-    if begins_turn && socket.dialogue.protocol == protocol::UNKNOWN {
+    if begins_turn && socket.dialogue.protocol == protocol::UNKNOWN && socket.dialogue.has_answered == 0 {
         detect_protocol(ctx, socket, segment, direction);
+    }
+    if socket.dialogue.protocol == protocol::UNKNOWN {
+        late_http2::detect_late_http2(ctx.skb.skb, socket, segment.sequence, segment.offset, segment.length);
     }
     if socket.dialogue.protocol >= protocol::HTTP1 {
         let is_in_order = is_first || segment.sequence == expected;
@@ -89,6 +96,8 @@ fn note_payload(
     let begins_turn = note_turn(&mut socket.dialogue, segment.length, direction, coarse_ticks());
     if begins_turn {
         socket.reader.turn_start = segment.sequence;
+    } else if segment.sequence.wrapping_sub(socket.reader.turn_start) as i32 > MAX_TURN as i32 {
+        socket.reader.turn_start = segment.sequence.wrapping_sub(MAX_TURN);
     }
     Some(begins_turn)
 }
@@ -197,14 +206,12 @@ fn detect_protocol(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: Tcp
         [0; 2]
     };
     let is_http2_start = is_from_start && starts_http2([first, second]);
-    let found = match (first.to_le_bytes(), second as u8, (second >> 8) as u8) {
+    let found = match first.to_le_bytes() {
         _ if is_http2_start => protocol::HTTP2,
-        ([0x16 | 0x17, 3, 0..=4, ..], ..) => protocol::TLS,
+        [0x16 | 0x17, 3, 0..=4, ..] => protocol::TLS,
         _ if http1::is_method(first as u32) => protocol::HTTP1,
         // The request arrived before the socket existed (trap 18).
         _ if is_from_start && first as u32 == u32::from_le_bytes(*b"HTTP") => protocol::HTTP1,
-        // HEADERS with END_HEADERS on a client's stream, whose first field is a method or scheme of HPACK's static table.
-        ([0, _, _, 1, 4 | 5, ..], stream, 0x82 | 0x83 | 0x86) if !is_from_start && stream & 1 == 1 => protocol::HTTP2,
         _ if is_from_start => protocol::OPAQUE,
         _ => return,
     };
@@ -213,7 +220,6 @@ fn detect_protocol(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: Tcp
         socket.dialogue.client = 1 + if socket.from_listener == 0 { SENT } else { RECEIVED } as u8;
     } else {
         socket.dialogue.has_answered = 1;
-        socket.reader.has_lost_frames = [1, 1];
         if found != protocol::TLS {
             socket.dialogue.client = direction as u8 + 1;
         }

@@ -23,7 +23,9 @@ use tracer_common::dns::{
 };
 use tracer_common::{SocketInfo, cgroup_scope};
 
+use crate::kernel_structs::tcp_state::ESTABLISHED;
 use crate::kernel_structs::{read_netns_at, read_proxy_flag_at};
+use crate::packet::socket_state;
 use crate::ring::{atomic_add, now};
 use crate::{is_idle, scope};
 use message::{Message, Transport};
@@ -263,10 +265,7 @@ fn note_answer(ctx: &SkBuffContext, transport: Transport, message: &Message) -> 
     };
     // SAFETY: an entry of a map.
     let question = unsafe { &mut *question };
-    // The answer of a DNS proxy has the address that the client asked, which the question's packet no longer had.
-    let server = hash_server(transport.addresses(ctx)?[0], transport.source_port);
-    let [first, second, third] = question.servers;
-    if question.socket.remote_port != PROXY_PORT && first != server && second != server && third != server {
+    if !is_from_asked_server(ctx, transport, question)? {
         return None;
     }
     question.answered_at = at;
@@ -282,6 +281,24 @@ fn note_answer(ctx: &SkBuffContext, transport: Transport, message: &Message) -> 
         unsafe { atomic_add(&raw mut client.budgets[budget::QUESTIONS], 1) };
     }
     Some(())
+}
+
+/// Returns whether an answer can be from a server that the client has asked.
+///
+/// The probes read a question after NAT, and its answer after the reversal. So the addresses differ behind a DNS proxy, and
+/// for a pod in the node's network, which has no address of a pod. For a connected socket, the kernel has compared them.
+#[inline(always)]
+fn is_from_asked_server(ctx: &SkBuffContext, transport: Transport, question: &DnsTry) -> Option<bool> {
+    let [source, destination] = transport.addresses(ctx)?;
+    let (server, [first, second, third]) = (hash_server(source, transport.source_port), question.servers);
+    Some(
+        first == server
+            || second == server
+            || third == server
+            || question.socket.remote_port == PROXY_PORT
+            || socket_state(ctx) == ESTABLISHED
+            || !scope::has_prefix_of(&to_bytes(destination)),
+    )
 }
 
 /// An answer, and the question that it matches.

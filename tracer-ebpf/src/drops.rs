@@ -10,6 +10,7 @@ use aya_ebpf::maps::{LruHashMap, PerCpuArray};
 use aya_ebpf::programs::{BtfTracePointContext, SkBuffContext};
 use tracer_common::{ABSENT, DropBody, DropKey, SocketInfo, counter, drop_reason, kind, tcp_flags};
 
+use crate::SIZED_BY_DAEMON;
 use crate::is_idle;
 use crate::kernel_structs::{SkBuff, Sock};
 use crate::packet::SegmentHeader;
@@ -111,7 +112,7 @@ fn report_rejected_syn(packet: *mut __sk_buff, listener: Sock) {
 /// If the map is full, a new entry evicts the least recently used one. The totals stay exact, because the map `REASONS`
 /// below counts every drop too, and never evicts.
 #[map]
-static DROPS: LruHashMap<DropKey, u64> = LruHashMap::with_max_entries(8192, 0);
+static DROPS: LruHashMap<DropKey, u64> = LruHashMap::with_max_entries(SIZED_BY_DAEMON, 0);
 
 /// Number of dropped segments, by reason alone. The index is `drop_reason::slot(reason)`.
 #[map]
@@ -119,7 +120,7 @@ static REASONS: PerCpuArray<u64> = PerCpuArray::with_max_entries(drop_reason::SL
 
 /// Number of drop events in the current second, by network namespace.
 #[map]
-static ALLOWANCES: LruHashMap<u32, DropAllowance> = LruHashMap::with_max_entries(1024, 0);
+static ALLOWANCES: LruHashMap<u32, DropAllowance> = LruHashMap::with_max_entries(SIZED_BY_DAEMON, 0);
 
 #[repr(C)]
 #[derive(Clone, Copy)]

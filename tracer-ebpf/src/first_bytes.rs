@@ -8,19 +8,19 @@
 //! only the code for a usual later packet, and calls a function for all others.
 
 use aya_ebpf::EbpfContext;
-use aya_ebpf::bindings::{__sk_buff, bpf_sock};
+use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::helpers::generated::bpf_get_socket_cookie;
 use aya_ebpf::macros::cgroup_skb;
 use aya_ebpf::programs::SkBuffContext;
 use tracer_common::dialogue::protocol;
 use tracer_common::direction::{self, CONTINUED};
-use tracer_common::{FirstBytesBody, MAX_FIRST_BYTES, kind, tcp_flags};
+use tracer_common::{FirstBytesBody, MAX_FIRST_BYTES, counter, kind, tcp_flags};
 
 use crate::connection::{self, EarlyPayload, TriggerPacket};
 use crate::kernel_structs::Sock;
 use crate::kernel_structs::tcp_state::{CLOSE, ESTABLISHED, FIN_WAIT1, LISTEN};
 use crate::live_sockets::{self, HTTP2_PREFACE_READ, PAYLOAD_DONE, TrackedSocket};
-use crate::packet::{FirstBytesRecord, TcpSegment, read_words, starts_http2};
+use crate::packet::{FirstBytesRecord, TcpSegment, packet_socket, read_words, socket_state, starts_http2};
 use crate::ring::{self, EventContext};
 use crate::{dialogue, dns, drops, is_idle, scope};
 
@@ -207,25 +207,16 @@ fn find_other(ctx: &SkBuffContext, cookie: u64, sending: u32) -> Option<&'static
     }
     let sk = tcp_socket(ctx)?;
     let older = live_sockets::find_older(sk.address());
-    if older.is_some() || sending == 0 && !connection::is_fresh_child(sk.into_tcp(), 0) {
+    if older.is_some() {
         return older;
+    } else if sending == 0 && !connection::is_fresh_child(sk.into_tcp(), 0) {
+        if i32::from(sk.state()) == ESTABLISHED {
+            ring::increment(counter::UNTRACKED_SEGMENTS);
+        }
+        return None;
     }
     connection::adopt_open(cookie, sk, sending);
     live_sockets::find(cookie)
-}
-
-/// Returns the TCP state of the packet's socket, or 0 if the packet has no socket.
-#[inline(always)]
-fn socket_state(ctx: &SkBuffContext) -> i32 {
-    let sk = packet_socket(ctx);
-    // SAFETY: the socket is not NULL, and the verifier rewrites this into a checked load.
-    if sk.is_null() { 0 } else { unsafe { (*sk).state as i32 } }
-}
-
-#[inline(always)]
-fn packet_socket(ctx: &SkBuffContext) -> *mut bpf_sock {
-    // SAFETY: the verifier rewrites this into a checked load of the context.
-    unsafe { (*ctx.skb.skb).__bindgen_anon_2.sk }
 }
 
 #[inline(always)]

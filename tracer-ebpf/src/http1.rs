@@ -227,7 +227,7 @@ fn read_status_line(payload: &mut Payload<'_>, at: u32) -> u8 {
     socket.dialogue.answers = socket.dialogue.answers.wrapping_add(1);
     socket.dialogue.has_answered = 1;
     if status == 101 || status < 400 && socket.reader.is_ending != 0 {
-        socket.dialogue.protocol = protocol::OPAQUE;
+        socket.dialogue.protocol = if status == 101 { protocol::UNKNOWN } else { protocol::OPAQUE };
         return NONE;
     }
     // Without a header that frames it, the body ends with the connection.

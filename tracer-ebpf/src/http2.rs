@@ -21,8 +21,8 @@ use crate::live_sockets::{TrackedSocket, argument};
 use crate::packet::PayloadSpan;
 use crate::{ring, waits};
 
-const PREFACE_LENGTH: u32 = 24;
-const FRAME_HEADER: u32 = 9;
+pub const PREFACE_LENGTH: u32 = 24;
+pub const FRAME_HEADER: u32 = 9;
 /// HPACK's reference to `:status: 200`.
 const STATUS_OK: u8 = 0x88;
 
@@ -42,11 +42,20 @@ const BEGUN: u64 = 1 << 32;
 const PROTECTED: u32 = 120_000;
 
 #[derive(Clone, Copy)]
-struct Frame {
-    length: u32,
-    kind: u8,
-    flags: u8,
-    stream: u32,
+pub struct Frame {
+    pub length: u32,
+    pub kind: u8,
+    pub flags: u8,
+    pub stream: u32,
+}
+
+impl Frame {
+    /// Splits a frame header, which is given as its first eight bytes and its last one.
+    #[inline(always)]
+    pub fn parse(word: u64, last: u8) -> Self {
+        let stream = (word as u32) << 8 | u32::from(last);
+        Self { length: (word >> 40) as u32, kind: (word >> 32) as u8, flags: (word >> 24) as u8, stream }
+    }
 }
 
 /// The slot of a stream in `STREAMS`.
@@ -291,7 +300,14 @@ fn emit_piece(payload: &mut Payload<'_>, body: &mut AnswerBody, start: u32) {
     let serial = payload.socket.reader.serial;
     (payload.socket.reader.unsent, payload.socket.reader.serial) = (body.frame_left - piece, serial.wrapping_add(1));
     body.serial = serial;
-    payload.emit(body, start, length);
+    if !payload.emit(body, start, length)
+        && body.frame_kind == HEADERS
+        && body.frame_flags & !END_STREAM == END_HEADERS
+        && read_references(payload, start, body.frame_left).is_some()
+    {
+        // This block is counted, and the daemon's table is still right.
+        payload.socket.reader.serial = serial;
+    }
 }
 
 /// Reads a frame header. If the frames' boundaries were lost, only a header that fits the connection well counts.
@@ -307,8 +323,7 @@ fn read_frame(payload: &Payload<'_>, at: u32) -> Option<Frame> {
         let rest = (u64::MAX >> 1).wrapping_shr(bits - 1);
         word = reader.split_header[index(payload)].wrapping_shl(64 - bits) | word & rest;
     }
-    let (kind, stream) = ((word >> 32) as u8, (word as u32) << 8 | u32::from(last));
-    let frame = Frame { length: (word >> 40) as u32, kind, flags: (word >> 24) as u8, stream };
+    let frame @ Frame { kind, stream, .. } = Frame::parse(word, last);
     if reader.has_lost_frames[index(payload)] == 0 {
         return (stream >> 31 == 0).then_some(frame);
     }
@@ -445,19 +460,27 @@ fn note_goaway(payload: &mut Payload<'_>, start: u32) {
     socket.reader.is_ending = 1;
 }
 
-/// Returns whether the frame begins a response with the status 200, and has only references of one byte. Such a block
-/// leaves HPACK's table as it is. Most heads of a busy connection are like that.
+/// Returns whether the frame begins a response with the status 200, and has only references. Most heads of a busy
+/// connection are like that.
 #[inline(always)]
 fn is_plain_success(payload: &Payload<'_>, frame: Frame, start: u32) -> bool {
+    frame.kind == HEADERS
+        && frame.flags == END_HEADERS
+        && read_references(payload, start, frame.length) == Some(STATUS_OK)
+}
+
+/// Returns the first byte of a header block that consists of up to 16 references of one byte. Such a block leaves HPACK's
+/// table as it is.
+#[inline(always)]
+fn read_references(payload: &Payload<'_>, start: u32, length: u32) -> Option<u8> {
     const REFERENCES: u64 = u64::from_ne_bytes([0x80; 8]);
-    if frame.kind != HEADERS || frame.flags != END_HEADERS || frame.length.wrapping_sub(1) >= 16 {
-        return false;
+    if length.wrapping_sub(1) >= 16 {
+        return None;
     }
-    let Some(words) = payload.read((start + frame.length).wrapping_sub(16), 16) else { return false };
-    let [high, low] = words.map(u64::from_be);
+    let [high, low] = payload.read((start + length).wrapping_sub(16), 16)?.map(u64::from_be);
     // The block is at the end of these bytes. `first` is the word that has its first byte.
-    let bits = 8 * ((frame.length - 1) & 7);
-    let (first, rest) = if frame.length > 8 { (high, low) } else { (low, u64::MAX) };
-    let before = u64::MAX.wrapping_shl(bits);
-    first.wrapping_shr(bits) as u8 == STATUS_OK && (first | before) & rest & REFERENCES == REFERENCES
+    let bits = 8 * ((length - 1) & 7);
+    let (first, rest) = if length > 8 { (high, low) } else { (low, u64::MAX) };
+    let before = (u64::MAX << 8).wrapping_shl(bits);
+    ((first | before) & rest & REFERENCES == REFERENCES).then_some(first.wrapping_shr(bits) as u8)
 }

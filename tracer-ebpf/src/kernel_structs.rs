@@ -443,6 +443,12 @@ pub fn read_netns_at(address: u64) -> u32 {
     read_at_address(address, &SOCK__NET).and_then(|net| read_at_address(net, &NET__INUM)).unwrap_or(0)
 }
 
+/// Returns whether a listener has created the socket at `address`. Such a socket inherits the limit of the accept queue.
+#[inline(always)]
+pub fn is_accepted_at(address: u64) -> Option<bool> {
+    read_at_address(address, &SOCK__MAX_ACK_BACKLOG).map(|limit: u32| limit != 0)
+}
+
 /// Returns `socket_flags::PROXY_GROUP` if it applies to the socket at `address`, and otherwise 0.
 #[inline(always)]
 pub fn read_proxy_flag_at(address: u64) -> u32 {

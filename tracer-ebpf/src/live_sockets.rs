@@ -22,6 +22,7 @@ use aya_log_ebpf::warn;
 use tracer_common::dialogue::Dialogue;
 use tracer_common::{ASSIGNED_COOKIE, NO_SOCKET_ARRAY, SocketInfo, counter, socket_flags};
 
+use crate::SIZED_BY_DAEMON;
 use crate::kernel_structs::{Sock, TcpSock};
 use crate::ring::{self, SharedWord};
 use crate::scope;
@@ -51,7 +52,7 @@ static MAX_OVERFLOW: Global<u32> = Global::new(0);
 /// A namespace gets an entry only while it has fewer than `MAX_SHARE` times the free ones. This leaves room for further
 /// namespaces.
 #[map]
-static OVERFLOW_BY_NS: LruHashMap<u32, u64> = LruHashMap::with_max_entries(4096, 0);
+static OVERFLOW_BY_NS: LruHashMap<u32, u64> = LruHashMap::with_max_entries(SIZED_BY_DAEMON, 0);
 
 const MAX_SHARE: u64 = 4;
 
@@ -118,7 +119,7 @@ pub struct PayloadReader {
     pub expected: [u32; 2],
     /// The sequence number of the next HTTP/2 frame, or of the next byte to read of an HTTP/1 response.
     pub next_frame: [u32; 2],
-    /// The sequence number at which the current turn began.
+    /// The sequence number at which the current turn began, or a later one in a very long turn.
     pub turn_start: u32,
     /// The number of the client's latest HTTP/2 stream, and of the stream that ended last.
     pub last_stream: u32,
@@ -446,10 +447,11 @@ static ASSIGNED_COOKIES: SharedWord = SharedWord::new(0);
 /// Number of entries in `OLDER_SOCKETS`.
 static OLDER_COUNT: SharedWord = SharedWord::new(0);
 
-/// Returns a new cookie that no socket of the kernel has.
+/// Returns a new cookie that no socket of the kernel has. Only the iterator calls this, for one socket at a time.
 #[inline(always)]
 pub fn assign_cookie() -> u64 {
-    ASSIGNED_COOKIE | ASSIGNED_COOKIES.add(1)
+    ASSIGNED_COOKIES.add(1);
+    ASSIGNED_COOKIE | ASSIGNED_COOKIES.read()
 }
 
 /// Returns the entry in `OLDER_SOCKETS` for this address. If the map is empty, this costs only one read.
@@ -491,7 +493,7 @@ pub fn has_hashed_sockets() -> [bool; 2] {
     [OVERFLOW_COUNT.read() != 0, OLDER_COUNT.read() != 0]
 }
 
-/// Recent sockets that `connection::adopt_open` could not track, by the low bits of their cookies. Their later packets cost one
+/// Recent sockets that `connection::adopt_open` found out of scope, by the low bits of their cookies. Their later packets cost one
 /// lookup here, instead of several in the maps of the module `scope`.
 #[map]
 static SKIPPED: Array<u64> = Array::with_max_entries(SKIPPED_SLOTS, 0);

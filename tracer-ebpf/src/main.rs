@@ -43,6 +43,7 @@ mod http1;
 mod http1_head;
 mod http2;
 mod kernel_structs;
+mod late_http2;
 mod live_sockets;
 mod packet;
 mod ring;
@@ -81,3 +82,6 @@ fn panic(_info: &core::panic::PanicInfo<'_>) -> ! {
     // Unreachable: the verifier rejects a program that could get here.
     loop {}
 }
+
+/// The size of a map that `lru.rs` of tracer-probes replaces.
+const SIZED_BY_DAEMON: u32 = 1;

@@ -8,6 +8,7 @@ use core::ffi::c_void;
 use core::mem::MaybeUninit;
 
 use aya_ebpf::EbpfContext;
+use aya_ebpf::bindings::bpf_sock;
 use aya_ebpf::helpers::generated::bpf_skb_load_bytes;
 use aya_ebpf::programs::SkBuffContext;
 use tracer_common::{Event, FirstBytesBody};
@@ -231,4 +232,18 @@ fn ipv4_mapped(a: u8, b: u8, c: u8, d: u8) -> [u8; 16] {
 pub struct FirstBytesRecord<const N: usize> {
     pub event: Event<FirstBytesBody>,
     pub bytes: [u8; N],
+}
+
+/// Returns the TCP state of the packet's socket, or 0 if the packet has no socket.
+#[inline(always)]
+pub fn socket_state(ctx: &SkBuffContext) -> i32 {
+    let sk = packet_socket(ctx);
+    // SAFETY: the socket is not NULL, and the verifier rewrites this into a checked load.
+    if sk.is_null() { 0 } else { unsafe { (*sk).state as i32 } }
+}
+
+#[inline(always)]
+pub fn packet_socket(ctx: &SkBuffContext) -> *mut bpf_sock {
+    // SAFETY: the verifier rewrites this into a checked load of the context.
+    unsafe { (*ctx.skb.skb).__bindgen_anon_2.sk }
 }

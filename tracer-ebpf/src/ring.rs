@@ -183,16 +183,16 @@ fn wakeup_flag(now: u64) -> u64 {
     u64::from(BPF_RB_FORCE_WAKEUP)
 }
 
-/// Adds to a word atomically and returns its previous value.
+/// Adds to a word atomically. The instruction lacks `BPF_FETCH`, so it yields no previous value.
 ///
 /// This uses the intrinsic, because `core` offers no `fetch_add` for this target, although BPF has an atomic addition.
 ///
 /// # Safety
 /// `word` must be aligned and valid for reads and writes.
 #[inline(always)]
-pub unsafe fn atomic_add(word: *mut u64, by: u64) -> u64 {
+pub unsafe fn atomic_add(word: *mut u64, by: u64) {
     // SAFETY: the caller's promise.
-    unsafe { atomic_xadd::<u64, u64, { AtomicOrdering::Relaxed }>(word, by) }
+    unsafe { atomic_xadd::<u64, u64, { AtomicOrdering::Relaxed }>(word, by) };
 }
 
 /// A global variable that all CPUs read and write. Reads are volatile but not atomic, because LLVM's BPF target has no
@@ -219,9 +219,9 @@ impl SharedWord {
         unsafe { self.0.get().write_volatile(value) };
     }
 
-    /// Adds atomically and returns the previous value.
+    /// Adds atomically.
     #[inline(always)]
-    pub fn add(&self, by: u64) -> u64 {
+    pub fn add(&self, by: u64) {
         // SAFETY: as in `read`.
         unsafe { atomic_add(self.0.get(), by) }
     }

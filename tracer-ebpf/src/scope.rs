@@ -10,6 +10,7 @@ use aya_ebpf::maps::lpm_trie::Key;
 use aya_ebpf::maps::{Array, HashMap, LpmTrie, LruHashMap};
 use tracer_common::{cgroup_scope, tcp_flags};
 
+use crate::SIZED_BY_DAEMON;
 use crate::kernel_structs::{Cgroup, SkBuff, Sock};
 use crate::packet::SegmentHeader;
 use crate::ring::{SharedWord, mix, words_of};
@@ -30,7 +31,7 @@ const MAX_ANCESTORS: u32 = 10;
 /// `NODE` or `OTHER_NODE` of `cgroup_scope`, by the cookie of a network namespace. A dropped packet often has no
 /// socket, so the sockets that were seen in its namespace show the node.
 #[map]
-static NAMESPACES: LruHashMap<u64, u8> = LruHashMap::with_max_entries(4096, 0);
+static NAMESPACES: LruHashMap<u64, u8> = LruHashMap::with_max_entries(SIZED_BY_DAEMON, 0);
 
 /// 1 once a socket of another node was seen. On a kernel with only one node, `NAMESPACES` stays unused.
 static IS_KERNEL_SHARED: SharedWord = SharedWord::new(0);
@@ -242,7 +243,7 @@ fn has_address(one: &[u8; 16], other: &[u8; 16]) -> bool {
 }
 
 #[inline(always)]
-fn has_prefix_of(address: &[u8; 16]) -> bool {
+pub fn has_prefix_of(address: &[u8; 16]) -> bool {
     const WHOLE_ADDRESS: u32 = 128;
     SCOPE.get(Key::new(WHOLE_ADDRESS, *address)).is_some()
 }

@@ -8,6 +8,14 @@ pub const TICK_SHIFT: u32 = 20;
 /// A duration in ticks that is not known.
 pub const UNKNOWN_TICKS: u32 = u32::MAX;
 
+/// Returns the ticks between two times that are less than 52 days apart. If `now` is up to a minute before `earlier`,
+/// another CPU has read the clock meanwhile, and the result is 0.
+#[inline]
+pub const fn ticks_since(earlier: u32, now: u32) -> u32 {
+    let ticks = now.wrapping_sub(earlier);
+    if ticks >> 16 == 0xffff { 0 } else { ticks }
+}
+
 /// Who spoke when on a connection. It holds times and counts, but no payload.
 ///
 /// A *turn* is a run of payload in one direction. Arrays are indexed by [`crate::direction`]. A field that names a
@@ -66,7 +74,8 @@ impl Dialogue {
 
 /// Values of `Dialogue::protocol`.
 pub mod protocol {
-    /// No payload was seen yet, or only payload from the middle of a connection that fits no protocol.
+    /// No payload was seen yet, or only payload from the middle of a connection that fits no protocol. A
+    /// connection also has this value from the status 101 to the client's next payload.
     pub const UNKNOWN: u8 = 0;
     pub const OPAQUE: u8 = 1;
     pub const TLS: u8 = 2;

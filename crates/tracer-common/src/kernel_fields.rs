@@ -68,7 +68,7 @@ macro_rules! with_kernel_fields {
             CRED__FSGID: "cred", "fsgid.val", NO_GROUP;
             SOCK__COOKIE: "sock", "__sk_common.skc_cookie.counter", Some("the socket that a dropped packet was for");
             SOCK__ACK_BACKLOG: "sock", "sk_ack_backlog", NO_ACCEPT_QUEUE;
-            SOCK__MAX_ACK_BACKLOG: "sock", "sk_max_ack_backlog", NO_ACCEPT_QUEUE;
+            SOCK__MAX_ACK_BACKLOG: "sock", "sk_max_ack_backlog", Some("full accept queues, and errors on older HTTP/2 connections");
             SOCKET__SK: "socket", "sk", NO_OPEN_SOCKETS;
             SK_BUFF__HEAD: "sk_buff", "head", NO_DROPS;
             SK_BUFF__NETWORK_HEADER: "sk_buff", "network_header", NO_DROPS;

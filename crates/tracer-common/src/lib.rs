@@ -298,7 +298,9 @@ pub mod counter {
     pub const RATE_LIMITED: u32 = RECOVERED + 1;
     /// Changes whenever a count of a budget does.
     pub const SHED: u32 = RATE_LIMITED + 1;
-    pub const COUNT: u32 = SHED + 1;
+    /// Segments of open sockets without an entry: there is still no room, or the socket has not sent payload since.
+    pub const UNTRACKED_SEGMENTS: u32 = SHED + 1;
+    pub const COUNT: u32 = UNTRACKED_SEGMENTS + 1;
 }
 
 /// Bit that is set in a socket cookie if the probes assigned the cookie themselves. They assign cookies to sockets that

@@ -42,6 +42,8 @@ pub enum DecodeError {
 /// A decoder of records. It must get the records in the order of the ring.
 #[derive(Clone, Debug, Default)]
 pub struct Decoder {
+    /// An event that must precede the last one. It shows the engine which side of an older socket is the client.
+    pub(crate) unread_answer: Option<KernelEvent>,
     pub reasons: DropReasons,
     /// The cgroups with sockets whose packets are not read. The caller empties this.
     pub unread: HashSet<CgroupId>,
@@ -106,8 +108,13 @@ impl Decoder {
             EventKind::Close if body.u32(offset_of!(CloseBody, flags)) & close_flags::UNSEEN != 0 => SocketChange::Gone,
             EventKind::Close => SocketChange::Closed(decode_close(&body, at)),
             EventKind::Answer => match dialogue::decode_answer(&body, bytes.len(), (at, &socket), &mut self.http2)? {
-                Some(change) => change,
-                None => return Ok(None),
+                (answer, Some(SocketChange::StatusUnknown)) => {
+                    let change = SocketChange::Answered(answer);
+                    self.unread_answer = Some(KernelEvent::Socket(SocketEvent { at, socket, change }));
+                    SocketChange::StatusUnknown
+                }
+                (_, Some(change)) => change,
+                (_, None) => return Ok(None),
             },
             EventKind::Wait => SocketChange::Waited(
                 dialogue::decode_wait(&body, at).ok_or(DecodeError::Body { kind, length: bytes.len() })?,
@@ -144,6 +151,12 @@ impl Decoder {
             },
         }
     }
+}
+
+/// Returns the time of a record that the probes emit at once. A close or a failed connect can be seconds late.
+pub(crate) fn find_prompt_time(bytes: &[u8]) -> Option<Ktime> {
+    let is_prompt = !matches!(claimed_kind(bytes)?, EventKind::Close | EventKind::Connect);
+    is_prompt.then(|| Ktime(WireBytes(bytes).u64(offset_of!(EventHeader, at))))
 }
 
 fn decode_connect(body: &WireBytes<'_>, at: Ktime, local_port: u16) -> SocketChange {

@@ -16,19 +16,23 @@ use tracer_common::{SocketInfo, socket_flags};
 use tracer_engine::socket::{LookupEvent, LookupResult, Socket, SocketOwner};
 use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, NetNs};
 
+use crate::lru::size_lru_map;
 use lookups::{LookupTracker, NameTable};
 pub use name::parse_name;
 use search::{NameTry, SLOW_ANSWER};
 
-/// The sizes of the probes' maps: with DNS, and without. Only `DNS_QUESTIONS` takes its memory on demand.
-pub(super) const MAP_SIZES: [(&str, u32, u32); 6] = [
-    ("DNS_TRIES", 1 << 20, 1 << 16),
-    ("DNS_QUESTIONS", MAX_QUESTIONS, 1),
-    ("DNS_CLIENTS", MAX_CLIENTS, 1),
-    ("DNS_NAMES", 8192, 1),
-    ("DNS_LABELS", 4096, 1),
-    ("DNS_HARMLESS", 8192, 1),
-];
+/// Returns the sizes of the probes' maps: with DNS, and without. Only `DNS_QUESTIONS` takes its memory on demand.
+pub(super) fn list_map_sizes() -> [(&'static str, u32, u32); 6] {
+    [
+        ("DNS_TRIES", 1 << 20, 1 << 16),
+        ("DNS_QUESTIONS", MAX_QUESTIONS, 1),
+        ("DNS_CLIENTS", size_lru_map(MAX_CLIENTS), 1),
+        ("DNS_NAMES", size_lru_map(8192), 1),
+        ("DNS_LABELS", size_lru_map(4096), 1),
+        ("DNS_HARMLESS", size_lru_map(8192), 1),
+    ]
+}
+
 const MAX_QUESTIONS: u32 = 8192;
 const MAX_CLIENTS: u32 = 2048;
 /// More records than the ring can hold. It ends a read while the probes keep writing.
@@ -128,7 +132,7 @@ impl DnsReader {
         if std::mem::replace(&mut self.unread.0, total) == total {
             return;
         }
-        let clients = self.maps.clients.iter().take(2 * MAX_CLIENTS as usize).flatten();
+        let clients = self.maps.clients.iter().take(2 * size_lru_map(MAX_CLIENTS) as usize).flatten();
         let clients: BTreeMap<_, _> = clients.filter(|(_, client)| client.0.unread != [0; budget::COUNT]).collect();
         let known = std::mem::take(&mut self.unread.1);
         for (id, InMap(client)) in clients {

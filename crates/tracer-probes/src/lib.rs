@@ -13,6 +13,7 @@ mod drops;
 mod event_kind;
 mod hooks;
 mod loader;
+mod lru;
 mod node_cgroups;
 mod packet_hooks;
 pub mod payload;
@@ -46,7 +47,7 @@ use loader::{HookSet, LoadedProbes};
 pub use node_cgroups::NodeCgroups;
 pub use requirements::ProbeError;
 use ring::EventRing;
-pub use ring::{EventCounts, KindCount};
+pub use ring::{EventCounts, KindCount, RingBacklog};
 pub use scope::TraceScope;
 
 /// Settings of the probes. `Default` is what the daemon uses without any flags.
@@ -242,6 +243,10 @@ impl Probes {
         self.scope.take()
     }
 
+    pub fn watch_backlog(&self) -> RingBacklog {
+        self.ring.watch_backlog()
+    }
+
     /// Takes the handle that lowers the budgets. Returns `None` after the first call.
     pub fn take_lag_limit(&mut self) -> Option<LagLimit> {
         self.lag_limit.take()
@@ -321,7 +326,7 @@ impl Probes {
         Ok(())
     }
 
-    /// Appends all available events without waiting. After `detach`, no further events follow.
+    /// Appends the events up to now without waiting. After `detach`, no further events follow.
     pub fn drain(&mut self, out: &mut Vec<KernelEvent>) {
         self.ring.drain(out);
         self.look_up_cgroups(out);

@@ -314,7 +314,10 @@ fn load_object(config: &ProbeConfig, layout: &KernelLayout) -> Result<Ebpf, Prob
     loader.map_max_entries("EVENTS", config.ring_bytes);
     loader.map_max_entries("LIVE", slots);
     loader.map_max_entries("OVERFLOW", overflow).map_max_entries("OLDER_SOCKETS", sockets);
-    for (name, with_dns, without) in dns::MAP_SIZES {
+    for (name, entries) in crate::lru::MAPS {
+        loader.map_max_entries(name, crate::lru::size_lru_map(entries));
+    }
+    for (name, with_dns, without) in dns::list_map_sizes() {
         loader.map_max_entries(name, if config.dns && config.first_bytes { with_dns } else { without });
     }
     loader.override_global("LIVE_MASK", &mask, true);

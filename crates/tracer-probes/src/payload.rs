@@ -10,6 +10,7 @@ mod http2;
 mod http2_connections;
 mod phrases;
 mod tls;
+mod unnamed_status;
 
 pub use http2_connections::{FramePiece, FrameStart, Http2Connections};
 use tracer_engine::socket::{AnswerError, Payload};
@@ -486,5 +487,21 @@ mod tests {
             let hello = hello(&client_hello(&[sni(&name)]));
             prop_assert_eq!(hello.sni, Some(Name::from(name.as_str())));
         }
+    }
+
+    #[test]
+    fn keeps_no_user_and_no_password() {
+        for (target, header, expected) in [
+            ("http://ann:SECRET@web:80/a", "other", "web:80"),
+            ("http://SECRET@SECRET@[::1]:80", "other", "[::1]:80"),
+            ("http://ann:SECRET/SECRET@web/", "web", "web"),
+            ("/", "ann:SECRET@web", "hidden@web"),
+        ] {
+            let found =
+                super::http::parse_http1(format!("POST {target} HTTP/1.1\r\nHost: {header}\r\n\r\n").as_bytes());
+            assert_eq!(found, Some(Payload::Http1 { host: Some(expected.into()) }));
+        }
+        let found = super::http2::parse_frames(b"\0\0\x10\x01\x04\0\0\0\x01\x41\x0eann:SECRET@web");
+        assert_eq!(found, Payload::Http2 { authority: Some("hidden@web".into()) });
     }
 }

@@ -5,6 +5,8 @@
 use std::collections::HashSet;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use aya::maps::{MapData, PerCpuArray, RingBuf};
@@ -15,10 +17,11 @@ use tokio::io::unix::AsyncFd;
 use tokio::time::Sleep;
 use tracer_common::counter;
 use tracer_engine::socket::KernelEvent;
-use tracer_istio::net::CgroupId;
+use tracer_istio::net::{CgroupId, Ktime};
+use tracer_system::clock;
 
 use super::ProbeError;
-use super::decode::{Decoder, claimed_kind, size_of_record};
+use super::decode::{Decoder, claimed_kind, find_prompt_time, size_of_record};
 use super::event_kind::EventKind;
 
 /// Counts of one kind of event. Once the ring is drained, `emitted = decoded + malformed + lost`.
@@ -42,6 +45,8 @@ pub struct EventCounts {
     /// `EventCounts::lost` does not count these sockets, because the engine learns about them in another way. The
     /// probes report each of them as `SocketChange::Found`, which means that some events of this socket may be missing.
     pub untracked: u64,
+    /// Segments of these sockets, and of others that the probes do not track yet.
+    pub untracked_segments: u64,
     /// Dropped segments that were counted but got no event, because their network namespace exceeded the rate limit of
     /// events, or because their connect was past its budget.
     pub rate_limited: u64,
@@ -60,8 +65,20 @@ impl EventCounts {
     /// probe is not always a missing event. The engine gets each increase as `Input::Lost`.
     pub fn lost(&self) -> u64 {
         // Rate-limited drops do not count: the engine never draws conclusions from the absence of a drop.
-        let Self { kinds, unrecognised, untracked: _, rate_limited: _, recovered: _, missed } = self;
+        let Self { kinds, unrecognised, untracked: _, untracked_segments: _, rate_limited: _, recovered: _, missed } =
+            self;
         kinds.iter().map(|kind| kind.lost + kind.malformed).sum::<u64>() + unrecognised + missed
+    }
+}
+
+/// How far the reader is behind the ring. Healthy header blocks give no events, so the engine cannot see that by itself.
+#[derive(Clone, Debug, Default)]
+pub struct RingBacklog(Arc<AtomicU64>);
+
+impl RingBacklog {
+    /// Returns the time of the latest record that was read, if further ones wait.
+    pub fn reached(&self) -> Option<Ktime> {
+        Some(Ktime(self.0.load(Relaxed))).filter(|reached| reached.0 != 0)
     }
 }
 
@@ -79,6 +96,7 @@ pub(super) struct EventRing {
     counters: PerCpuArray<MapData, u64>,
     logger: Option<EbpfLogger<&'static dyn Log>>,
     decoder: Decoder,
+    backlog: RingBacklog,
     /// Whether the timer `recheck` must be started again, with the delay `SETTLE`. This is true if `EventRing` got a
     /// wakeup, or took events from the ring, since the timer was last started.
     needs_recheck: bool,
@@ -116,6 +134,7 @@ impl EventRing {
             counters,
             logger,
             decoder,
+            backlog: RingBacklog::default(),
             needs_recheck: false,
             recheck: None,
             decoded: none,
@@ -152,9 +171,14 @@ impl EventRing {
         }
     }
 
-    /// Appends all available events.
+    /// Appends the events up to now. It ends even if records arrive faster than they are decoded.
     pub(super) fn drain(&mut self, out: &mut Vec<KernelEvent>) {
-        while self.take_batch(out) > 0 {}
+        let now = clock::ktime();
+        while self.take_batch(out) > 0 && self.backlog.reached().is_none_or(|reached| reached <= now) {}
+    }
+
+    pub(super) fn watch_backlog(&self) -> RingBacklog {
+        self.backlog.clone()
     }
 
     pub(super) fn read_counts(&self, missed: u64) -> Result<EventCounts, ProbeError> {
@@ -169,6 +193,7 @@ impl EventRing {
             };
         }
         counts.untracked = self.read_counter(counter::UNTRACKED)?;
+        counts.untracked_segments = self.read_counter(counter::UNTRACKED_SEGMENTS)?;
         counts.rate_limited = self.read_counter(counter::RATE_LIMITED)?;
         counts.recovered = self.read_counter(counter::RECOVERED)?;
         Ok(counts)
@@ -190,17 +215,21 @@ impl EventRing {
 
     /// Decodes up to `BATCH` records and returns how many it took from the ring.
     fn take_batch(&mut self, out: &mut Vec<KernelEvent>) -> usize {
-        let Self { events, needs_recheck, decoder, decoded, malformed, unrecognised, .. } = self;
+        let Self { events, needs_recheck, decoder, backlog, decoded, malformed, unrecognised, .. } = self;
         let events = events.get_mut();
-        let mut taken = 0;
+        let (mut taken, mut reached) = (0, backlog.reached());
         while taken < BATCH
             && let Some(record) = events.next()
         {
             taken += 1;
+            reached = reached.max(find_prompt_time(&record));
             match decoder.decode(&record) {
                 Ok(event) => {
                     if let Some(kind) = claimed_kind(&record) {
                         decoded[kind as usize] += 1;
+                    }
+                    if decoder.unread_answer.is_some() {
+                        out.extend(decoder.unread_answer.take());
                     }
                     out.extend(event);
                 }
@@ -213,6 +242,7 @@ impl EventRing {
                 }
             }
         }
+        backlog.0.store(reached.filter(|_| taken == BATCH).unwrap_or_default().0, Relaxed);
         *needs_recheck |= taken > 0;
         taken
     }

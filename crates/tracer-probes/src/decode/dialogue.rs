@@ -16,13 +16,13 @@ use super::{DecodeError, WireBytes};
 use crate::event_kind::EventKind;
 use crate::payload::{self, FramePiece, FrameStart, Http2Connections};
 
-/// Returns `None` if the answer is no error.
+/// Returns the answer without its error, and its event if it needs one.
 pub(super) fn decode_answer(
     body: &WireBytes<'_>,
     record_length: usize,
     (at, socket): (Ktime, &Socket),
     connections: &mut Http2Connections,
-) -> Result<Option<SocketChange>, DecodeError> {
+) -> Result<(Answer, Option<SocketChange>), DecodeError> {
     let raw_direction = body.u32(offset_of!(AnswerBody, direction));
     let direction = parse_direction(raw_direction).ok_or(DecodeError::Direction(raw_direction))?;
     let start = size_of::<AnswerBody>();
@@ -39,7 +39,8 @@ pub(super) fn decode_answer(
     };
     let status = body.u16(offset_of!(AnswerBody, status));
     if status != 0 {
-        return Ok(Some(SocketChange::Answered(Answer { error: Some(payload::parse_error(bytes, status)), ..answer })));
+        let error = Some(payload::parse_error(bytes, status));
+        return Ok((answer, Some(SocketChange::Answered(Answer { error, ..answer }))));
     }
     let start = FrameStart {
         kind: body.u8(offset_of!(AnswerBody, frame_kind)),
@@ -50,7 +51,7 @@ pub(super) fn decode_answer(
     };
     let (serial, frame_left) = (offset_of!(AnswerBody, serial), offset_of!(AnswerBody, frame_left));
     let piece = FramePiece { serial: body.u32(serial), start, frame_left: body.u32(frame_left) as usize, bytes };
-    Ok(connections.read(at, socket, piece))
+    Ok((answer, connections.read(at, socket, piece)))
 }
 
 pub(super) fn decode_wait(body: &WireBytes<'_>, at: Ktime) -> Option<Wait> {
@@ -94,7 +95,7 @@ pub(super) fn decode_dialogue(body: &WireBytes<'_>, start: usize, at: Ktime) -> 
     let end = fin_at.unwrap_or(now);
     let quiet = match fin_at {
         Some(_) => millis(wire.u32(offset_of!(wire::Dialogue, pause_before_fin))),
-        None => between(wire.u32(offset_of!(wire::Dialogue, spoke_at)), now),
+        None => millis(wire::ticks_since(wire.u32(offset_of!(wire::Dialogue, spoke_at)), now)),
     };
     let (requests, answers) = (offset_of!(wire::Dialogue, requests), offset_of!(wire::Dialogue, answers));
     let first_turns = offset_of!(wire::Dialogue, first_turns);
@@ -144,12 +145,28 @@ fn parse_direction(raw: u32) -> Option<Direction> {
     }
 }
 
-/// Converts a duration in ticks. A negative duration becomes 0: it can arise between the clocks of two CPUs.
 fn millis(ticks: u32) -> Millis {
-    let ticks = u64::from(ticks.cast_signed().max(0).cast_unsigned());
-    Millis(((ticks << TICK_SHIFT) / 1_000_000) as u32)
+    Millis(((u64::from(ticks) << TICK_SHIFT) / 1_000_000).try_into().unwrap_or(u32::MAX))
 }
 
+/// Returns 0 if the times are in the other order, as for a turn that began long after the first FIN.
 fn between(earlier: u32, later: u32) -> Millis {
-    millis(later.wrapping_sub(earlier))
+    millis(later.wrapping_sub(earlier).cast_signed().max(0).cast_unsigned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn measures_weeks_across_the_wrap_of_the_clock() {
+        const DAY: u64 = 86_400_000_000_000;
+        let ticks = |days: u64| ((days * DAY) >> TICK_SHIFT) as u32;
+        for (start, days) in [(0, 1), (0, 30), (50, 3), (50, 45)] {
+            let measured = millis(wire::ticks_since(ticks(start), ticks(start + days)));
+            assert!(u64::from(measured.0).abs_diff(days * 86_400_000) <= 2, "{start} {days}: {measured:?}");
+        }
+        assert_eq!(millis(wire::ticks_since(0, ticks(51))), Millis(u32::MAX));
+        assert_eq!([wire::ticks_since(9, 5), wire::ticks_since(3, u32::MAX)], [0, 0]);
+    }
 }

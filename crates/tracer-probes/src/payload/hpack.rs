@@ -4,27 +4,32 @@
 //! newest entry, and an encoder never refers to an entry that it has evicted. So the sizes of the entries do not matter,
 //! and after a missed block, each entry that is added later is known again.
 
-use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::str;
 use std::sync::LazyLock;
 
 use tracer_engine::socket::ResponseBody;
+use tracer_istio::net::Name;
+use zeroize::Zeroizing;
 
 use super::http::is_envoy;
-use super::phrases::{RATE_LIMITED_HEADER, classify_body};
+use super::phrases::{RATE_LIMITED_HEADER, classify_body, is_size_limit};
+use super::unnamed_status::{Unnamed, UnnamedStatus, UnnamedValue};
 
 /// What is kept of a header field.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Field {
     Other,
-    /// The name is in a part of the table that was not seen. The value may still be a phrase of Envoy.
-    Unknown(Option<ResponseBody>),
+    /// The name is in a part of the table that was not seen.
+    Unknown(Unnamed),
     Authority,
     /// 0 if the value is no status.
     Status(u16),
     GrpcStatus(Option<u8>),
-    GrpcMessage(Option<ResponseBody>),
+    GrpcMessage {
+        body: Option<ResponseBody>,
+        is_size_limit: bool,
+    },
     ContentLength {
         is_zero: bool,
     },
@@ -42,7 +47,7 @@ const NAMES: [(&str, Field); 8] = [
     ("content-length", Field::ContentLength { is_zero: false }),
     ("server", Field::Server { is_envoy: false }),
     ("grpc-status", Field::GrpcStatus(None)),
-    ("grpc-message", Field::GrpcMessage(None)),
+    ("grpc-message", Field::GrpcMessage { body: None, is_size_limit: false }),
     ("x-envoy-upstream-service-time", Field::ServiceTime),
     (RATE_LIMITED_HEADER, Field::RateLimited),
 ];
@@ -72,11 +77,13 @@ pub(super) struct DynamicTable {
 
 /// What a header block says. Of equal names, the first counts.
 #[derive(Clone, Default, Debug)]
-pub(super) struct Head<'b> {
-    pub authority: Option<Cow<'b, [u8]>>,
+#[expect(clippy::struct_excessive_bools, reason = "one for each header")]
+pub(super) struct Head {
+    pub authority: Option<Name>,
     pub status: Option<u16>,
     pub grpc_status: Option<u8>,
     pub grpc_message: Option<ResponseBody>,
+    pub is_size_limit: bool,
     pub is_empty: Option<bool>,
     pub is_envoy: Option<bool>,
     pub has_service_time: bool,
@@ -85,6 +92,7 @@ pub(super) struct Head<'b> {
     pub unnamed_phrase: Option<ResponseBody>,
     /// Whether a field could not be read. A field that was not found may be this one.
     pub has_unknown: bool,
+    pub unnamed_status: UnnamedStatus,
 }
 
 #[derive(Clone, Copy)]
@@ -110,22 +118,22 @@ impl DynamicTable {
     }
 
     /// Reads a block as far as it is valid, and applies it to the table.
-    pub(super) fn read<'b>(&mut self, mut block: &'b [u8]) -> Head<'b> {
+    pub(super) fn read(&mut self, mut block: &[u8], is_trailers: bool) -> Head {
         let mut head = Head::default();
         while !block.is_empty() {
-            if self.take_field(&mut block, &mut head).is_none() {
+            if self.take_field(&mut block, &mut head, is_trailers).is_none() {
                 self.forget();
-                head.has_unknown = true;
+                (head.has_unknown, head.unnamed_status) = (true, UnnamedStatus::default());
                 break;
             }
         }
         head
     }
 
-    fn take_field<'b>(&mut self, block: &mut &'b [u8], head: &mut Head<'b>) -> Option<()> {
+    fn take_field(&mut self, block: &mut &[u8], head: &mut Head, is_trailers: bool) -> Option<()> {
         let (index_bits, is_added) = match *block.first()? {
             0x80.. => {
-                head.add(self.look_up(take_integer(block, 7)?)?);
+                head.add(self.look_up(take_integer(block, 7)?, is_trailers)?);
                 return Some(());
             }
             0x40.. => (6, true),
@@ -138,11 +146,11 @@ impl DynamicTable {
         };
         let name = match take_integer(block, index_bits)? {
             0 => Field::named(take_string(block)?),
-            index => self.look_up(index)?,
+            index => self.look_up(index, is_trailers)?,
         };
         let value = take_string(block)?;
         if name == Field::Authority && head.authority.is_none() {
-            head.authority = value.decode();
+            head.authority = value.read(|text| tracer_text::host(&String::from_utf8_lossy(text)));
         }
         let field = name.with_value(value);
         head.add(field);
@@ -154,18 +162,29 @@ impl DynamicTable {
     }
 
     /// Returns an entry of the static table (appendix A) or of this one. The index 0 is invalid.
-    fn look_up(&self, index: usize) -> Option<Field> {
+    fn look_up(&mut self, index: usize, is_trailers: bool) -> Option<Field> {
         Some(match index {
             0 => return None,
             1 => Field::Authority,
             8..=14 => Field::Status([200, 204, 206, 304, 400, 404, 500][index - 8]),
             28 => Field::ContentLength { is_zero: false },
             54 => Field::Server { is_envoy: false },
-            FIRST_DYNAMIC_INDEX.. => {
-                self.entries.get(index - FIRST_DYNAMIC_INDEX).copied().unwrap_or(Field::Unknown(None))
-            }
+            FIRST_DYNAMIC_INDEX.. => self.use_entry(index - FIRST_DYNAMIC_INDEX, is_trailers),
             _ => Field::Other,
         })
+    }
+
+    /// Returns an entry of this table, and remembers an unknown one that occurs in trailers.
+    fn use_entry(&mut self, position: usize, is_trailers: bool) -> Field {
+        let unseen = |is_of_trailers| Field::Unknown(Unnamed { value: UnnamedValue::Unseen, is_of_trailers });
+        if is_trailers && (self.entries.len()..self.capacity).contains(&position) {
+            self.entries.resize(position + 1, unseen(false));
+        }
+        let Some(entry) = self.entries.get_mut(position) else { return unseen(is_trailers) };
+        if let Field::Unknown(unnamed) = entry {
+            unnamed.is_of_trailers |= is_trailers;
+        }
+        *entry
     }
 }
 
@@ -179,31 +198,46 @@ impl Field {
 
     /// Returns the field with the same name and this value.
     fn with_value(self, value: HpackString<'_>) -> Self {
-        let number = || str::from_utf8(&value.decode()?).ok()?.parse::<u16>().ok();
-        let body = || value.decode().filter(|text| !text.is_empty()).map(|text| classify_body(&text));
+        let number = || value.read(|text| str::from_utf8(text).ok()?.parse::<u16>().ok())?;
         match self {
             Self::Other | Self::Authority | Self::ServiceTime | Self::RateLimited => self,
-            Self::Unknown(_) => Self::Unknown(body().filter(|body| body.is_phrase())),
+            Self::Unknown(name) => {
+                Self::Unknown(Unnamed { value: value.read(UnnamedValue::of).unwrap_or(UnnamedValue::Unseen), ..name })
+            }
             Self::Status(_) => Self::Status(number().unwrap_or(0)),
             Self::GrpcStatus(_) => Self::GrpcStatus(number().and_then(|status| status.try_into().ok())),
-            Self::GrpcMessage(_) => Self::GrpcMessage(body()),
+            Self::GrpcMessage { .. } => {
+                let read = |text: &[u8]| ((!text.is_empty()).then(|| classify_body(text)), is_size_limit(text));
+                let (body, is_size_limit) = value.read(read).unwrap_or_default();
+                Self::GrpcMessage { body, is_size_limit }
+            }
             Self::ContentLength { .. } => Self::ContentLength { is_zero: number() == Some(0) },
-            Self::Server { .. } => Self::Server { is_envoy: value.decode().is_some_and(|name| is_envoy(&name)) },
+            Self::Server { .. } => Self::Server { is_envoy: value.read(is_envoy) == Some(true) },
         }
     }
 }
 
-impl Head<'_> {
+impl Head {
     fn add(&mut self, field: Field) {
+        match field {
+            Field::Unknown(unnamed) => self.unnamed_status.add(unnamed),
+            _ => self.unnamed_status.add_named(matches!(field, Field::GrpcMessage { .. })),
+        }
         match field {
             Field::Other => {}
             // A literal has set its value before. The static entry has none.
             Field::Authority => self.authority = Some(self.authority.take().unwrap_or_default()),
-            Field::Unknown(phrase) => (self.has_unknown, self.unnamed_phrase) = (true, self.unnamed_phrase.or(phrase)),
+            Field::Unknown(Unnamed { value, .. }) => {
+                (self.has_unknown, self.unnamed_phrase) = (true, self.unnamed_phrase.or(value.phrase()));
+                self.is_size_limit |= value == UnnamedValue::SizeLimit;
+            }
             Field::Status(0) | Field::GrpcStatus(None) => self.has_unknown = true,
             Field::Status(status) => self.status = self.status.or(Some(status)),
             Field::GrpcStatus(status) => self.grpc_status = self.grpc_status.or(status),
-            Field::GrpcMessage(body) => self.grpc_message = self.grpc_message.or(body),
+            Field::GrpcMessage { body, is_size_limit } => {
+                self.grpc_message = self.grpc_message.or(body);
+                self.is_size_limit |= is_size_limit;
+            }
             Field::ContentLength { is_zero } => self.is_empty = self.is_empty.or(Some(is_zero)),
             Field::Server { is_envoy } => self.is_envoy = self.is_envoy.or(Some(is_envoy)),
             Field::ServiceTime => self.has_service_time = true,
@@ -212,14 +246,15 @@ impl Head<'_> {
     }
 }
 
-impl<'b> HpackString<'b> {
-    fn decode(self) -> Option<Cow<'b, [u8]>> {
+impl HpackString<'_> {
+    /// Passes the text to `read`, and leaves no copy of it. The shortest code has five bits, so the buffer never moves.
+    fn read<T>(self, read: impl FnOnce(&[u8]) -> T) -> Option<T> {
         if !self.is_huffman {
-            return Some(Cow::Borrowed(self.bytes));
+            return Some(read(self.bytes));
         }
-        let mut decoded = Vec::with_capacity(2 * self.bytes.len());
+        let mut decoded = Zeroizing::new(Vec::with_capacity(2 * self.bytes.len()));
         httlib_huffman::decode(self.bytes, &mut decoded, httlib_huffman::DecoderSpeed::FourBits).ok()?;
-        Some(Cow::Owned(decoded))
+        Some(read(&decoded))
     }
 }
 

@@ -43,11 +43,13 @@ fn parse_request(bytes: &[u8]) -> Option<Payload> {
 }
 
 /// Returns the authority of a target such as `http://web.shop/a`. This authority takes precedence over the Host header
-/// (RFC 9112, 3.2.2).
+/// (RFC 9112, 3.2.2). It has no user and no password. Before a later `@`, it can be the start of a password with
+/// a `/`, so the Host header counts instead.
 fn authority_of_target(target: &str) -> Option<&str> {
     let (scheme, rest) = target.split_once("://")?;
     let is_http = ["http", "https"].iter().any(|known| scheme.eq_ignore_ascii_case(known));
-    rest.split(['/', '?', '#']).next().filter(|authority| is_http && !authority.is_empty())
+    let (authority, path) = rest.split_once(['/', '?', '#']).unwrap_or((rest, ""));
+    authority.rsplit('@').next().filter(|host| is_http && !host.is_empty() && !path.contains('@'))
 }
 
 /// Returns the Host as Envoy sees it.

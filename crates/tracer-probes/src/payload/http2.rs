@@ -54,14 +54,10 @@ pub(super) fn parse_frames(mut frames: &[u8]) -> Payload {
     while let Some((frame, rest)) = split_frame(frames) {
         frames = rest;
         let Some(block) = (frame.kind == HEADERS).then(|| frame.header_block()).flatten() else { continue };
-        let mut head = table.read(block);
+        let mut head = table.read(block, false);
         head.has_unknown |= frame.payload.len() < frame.length || frame.flags & END_HEADERS == 0;
         match head.status {
-            None => {
-                let authority = head.authority.filter(|authority| !authority.is_empty());
-                let authority = authority.map(|authority| tracer_text::host(&String::from_utf8_lossy(&authority)));
-                return Payload::Http2 { authority };
-            }
+            None => return Payload::Http2 { authority: head.authority.filter(|authority| !authority.is_empty()) },
             // An interim response. The final one follows.
             Some(100..200) => {}
             Some(status) => return Payload::HttpResponse(describe_response(status, &head, &frame, rest)),
@@ -72,10 +68,16 @@ pub(super) fn parse_frames(mut frames: &[u8]) -> Payload {
 
 /// Returns the error that a server's header block shows. `first` is the block's first frame, and `rest` has some of the
 /// frames after it.
-pub(super) fn find_error(head: &Head<'_>, first: &Frame<'_>, rest: &[u8]) -> Option<AnswerError> {
+pub(super) fn find_error(head: &Head, first: &Frame<'_>, rest: &[u8]) -> Option<AnswerError> {
     /// The gRPC status UNAVAILABLE, which Envoy sends with all its phrases but one.
     const UNAVAILABLE: u8 = 14;
+    const RESOURCE_EXHAUSTED: u8 = 8;
     let mut grpc_status = head.grpc_status.filter(|status| *status != 0);
+    // RESOURCE_EXHAUSTED is also an application's own rate limit, which is like a 429.
+    if grpc_status == Some(RESOURCE_EXHAUSTED) && head.is_size_limit {
+        let response = HttpResponse { body: Some(ResponseBody::Other), ..describe_response(500, head, first, rest) };
+        return Some(AnswerError::Response { head: response, grpc_status });
+    }
     let Some(status) = head.status else { return grpc_status.map(|grpc_status| AnswerError::Trailers { grpc_status }) };
     let mut response = describe_response(status, head, first, rest);
     if let Some(phrase) = head.unnamed_phrase.filter(|_| status == 200) {
@@ -98,7 +100,7 @@ fn any_grpc_to_http(grpc: u8) -> u16 {
     }
 }
 
-fn describe_response(status: u16, head: &Head<'_>, headers: &Frame<'_>, mut rest: &[u8]) -> HttpResponse {
+fn describe_response(status: u16, head: &Head, headers: &Frame<'_>, mut rest: &[u8]) -> HttpResponse {
     let ends_stream = headers.flags & END_STREAM != 0;
     let mut later = std::iter::from_fn(|| {
         let (frame, after) = split_frame(rest)?;

@@ -1,6 +1,5 @@
 //! Follows the answers of each HTTP/2 connection: joins the pieces of the server's frames, and keeps HPACK's table.
 
-use std::borrow::Cow;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -10,6 +9,7 @@ use tracer_common::dialogue::frame::{
 };
 use tracer_engine::socket::{Answer, AnswerError, Socket, SocketChange};
 use tracer_istio::net::{Cookie, Ktime, NetNs};
+use zeroize::Zeroizing;
 
 use super::hpack::DynamicTable;
 use super::http2::{Frame, find_error};
@@ -64,9 +64,9 @@ struct Connection {
 struct PartialFrames {
     first: FrameStart,
     /// The header block of the complete frames.
-    block: Vec<u8>,
+    block: Zeroizing<Vec<u8>>,
     current: FrameStart,
-    payload: Vec<u8>,
+    payload: Zeroizing<Vec<u8>>,
 }
 
 /// What a piece shows of an answer.
@@ -168,7 +168,12 @@ impl Connection {
             Some(partial) => *partial,
             // The start was missed, so the table is forgotten already.
             None if is_continued => return Reading::Nothing,
-            None => PartialFrames { first: piece.start, block: Vec::new(), current: piece.start, payload: Vec::new() },
+            None => PartialFrames {
+                first: piece.start,
+                block: Zeroizing::default(),
+                current: piece.start,
+                payload: Zeroizing::default(),
+            },
         };
         if piece.start.kind == CONTINUATION {
             frames.current = piece.start;
@@ -177,42 +182,51 @@ impl Connection {
             self.table.forget();
             return Reading::Unreadable;
         }
-        let payload = append(std::mem::take(&mut frames.payload), bytes);
         if bytes.len() < piece.frame_left {
-            self.partial = Some(Box::new(PartialFrames { payload: payload.into_owned(), ..frames }));
+            append(&mut frames.payload, bytes);
+            self.partial = Some(Box::new(frames));
             return Reading::Nothing;
         }
-        let (first, current) = (frames.first, frames.current.frame(&payload));
+        let mut earlier = std::mem::take(&mut frames.payload);
+        let payload = if earlier.is_empty() { bytes } else { append(&mut earlier, bytes) };
+        let (first, current) = (frames.first, frames.current.frame(payload));
         if !matches!(first.kind, HEADERS | PUSH_PROMISE) {
-            return first.reading(first.find_reset(&payload));
+            return first.reading(first.find_reset(payload));
         }
         let Some(part) = current.header_block() else {
             self.table.forget();
             return Reading::Unreadable;
         };
-        let block = append(std::mem::take(&mut frames.block), part);
         if current.flags & END_HEADERS == 0 {
-            self.partial = Some(Box::new(PartialFrames { block: block.into_owned(), ..frames }));
+            append(&mut frames.block, part);
+            self.partial = Some(Box::new(frames));
             return Reading::Nothing;
         }
-        let head = self.table.read(&block);
+        let block = if frames.block.is_empty() { part } else { append(&mut frames.block, part) };
+        let is_last = first.flags & END_STREAM != 0;
+        let mut head = self.table.read(block, is_last && first.state & BEGUN != 0);
+        if is_last && head.grpc_status.is_none() {
+            head.grpc_status = head.unnamed_status.find(first.state & BEGUN != 0);
+        }
         if first.kind == PUSH_PROMISE || first.state & ENDED != 0 {
             return Reading::Nothing;
         }
         let error = find_error(&head, &first.frame(&[]), rest);
-        let is_last = first.flags & END_STREAM != 0;
         let lacks_status =
             if is_last { head.grpc_status.is_none() } else { head.status.is_none() && first.state & BEGUN == 0 };
         if error.is_none() && head.has_unknown && lacks_status { Reading::Unreadable } else { first.reading(error) }
     }
 }
 
-fn append(mut earlier: Vec<u8>, bytes: &[u8]) -> Cow<'_, [u8]> {
-    if earlier.is_empty() {
-        return Cow::Borrowed(bytes);
+/// Appends bytes that can hold a secret, and returns all. A vector that grows by itself would leave a copy behind.
+fn append<'b>(buffer: &'b mut Zeroizing<Vec<u8>>, bytes: &[u8]) -> &'b [u8] {
+    let needed = buffer.len() + bytes.len();
+    if needed > buffer.capacity() {
+        let old = std::mem::replace(buffer, Zeroizing::new(Vec::with_capacity(needed.max(2 * buffer.len()))));
+        buffer.extend_from_slice(&old);
     }
-    earlier.extend_from_slice(bytes);
-    Cow::Owned(earlier)
+    buffer.extend_from_slice(bytes);
+    buffer
 }
 
 impl FrameStart {
@@ -302,5 +316,67 @@ mod tests {
         assert_eq!(error_of(all.read(Ktime(0), &other, trailers(1, b"\xbe")).as_ref()), FAILED);
         (0..2000).chain([5000]).for_each(|cookie| all.close(Cookie(cookie)));
         assert_eq!((all.used, all.used_by_netns.len()), (0, 0));
+    }
+
+    /// Returns the error of the last block, or `Err` for a gap. A block with the status 200 is a whole answer.
+    fn read_last(blocks: &[&[u8]]) -> Result<Option<AnswerError>, ()> {
+        let mut connection = Connection::default();
+        let mut result = Err(());
+        for (serial, block) in (0..).zip(blocks) {
+            let mut piece = trailers(serial, block);
+            piece.start.state = if block[0] == 0x88 { 0 } else { BEGUN };
+            result = match connection.read(piece) {
+                Reading::Nothing => Ok(None),
+                Reading::Error(answer) => Ok(answer.error),
+                Reading::Unreadable => Err(()),
+            };
+        }
+        result
+    }
+
+    #[test]
+    fn finds_a_status_whose_name_is_older_than_the_daemon() {
+        type Row<'a> = (&'a str, &'a [&'a [u8]], Result<u8, ()>);
+        let rows: &[Row<'_>] = &[
+            ("the only field of trailers", &[b"\x7e\x0213"], Ok(13)),
+            ("a reference to that field", &[b"\x7e\x0213", b"\xbe"], Ok(13)),
+            ("a success", &[b"\x7e\x010"], Ok(0)),
+            ("trailers with a message", &[b"\x7f\x00\x012\x7f\x00\x03bad"], Ok(2)),
+            ("before a named message", &[b"\x88\xc5\x7e\x017\x40\x0cgrpc-message\x02no\xc9"], Ok(7)),
+            ("before a phrase", &[b"\x88\xc5\x7e\x0216\x7f\x05\x0eJwt is expired\xc9"], Ok(16)),
+            ("any number and a text", &[b"\x88\xc5\x7e\x0214\x7f\x05\x03bad"], Err(())),
+            ("a trailer behind an old status", &[b"\xbf\xbe", b"\x88\xc5\xc4\x7e\x012"], Err(())),
+            ("a name of earlier trailers", &[b"\xbe", b"\x88\xc5\x7e\x0214\x7f\x05\x012\xc9"], Ok(14)),
+            ("an unknown value", &[b"\xbe"], Err(())),
+            ("a number beside an unknown value", &[b"\xbe\x7f\x05\x012"], Err(())),
+            ("a number that is no status", &[b"\x7e\x0217"], Err(())),
+            ("Envoy's service time", &[b"\xbe", b"\x88\xc5\x7f\x05\x012\x7f\x07\x02id\xc9"], Err(())),
+            ("a number beside a known success", &[b"\x7e\x012\x40\x0bgrpc-status\x010"], Ok(0)),
+        ];
+        for (case, blocks, expected) in rows {
+            let status = read_last(blocks).map(|error| match error {
+                Some(AnswerError::Trailers { grpc_status }) => grpc_status,
+                Some(AnswerError::Response { grpc_status, .. }) => grpc_status.expect("a status"),
+                _ => 0,
+            });
+            assert_eq!(status, *expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn a_message_that_is_too_large_is_an_error_unlike_a_quota() {
+        for (message, expected) in [
+            ("grpc: received message larger than max (5242885 vs. 4194304)", 500),
+            ("gRPC message exceeds maximum size 4194304: 5242885", 500),
+            ("quota exceeded", 400),
+        ] {
+            let start = b"\x88\x40\x0bgrpc-status\x018\x40\x0cgrpc-message";
+            let block = [start, &[message.len() as u8][..], message.as_bytes()].concat();
+            let error = read_last(&[&block, b"\x88\xbf\xbe"]);
+            assert!(
+                matches!(error, Ok(Some(AnswerError::Response { head, .. })) if head.status == expected),
+                "{error:?}"
+            );
+        }
     }
 }

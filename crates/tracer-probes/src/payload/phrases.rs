@@ -17,6 +17,13 @@ pub(super) fn classify_body(bytes: &[u8]) -> ResponseBody {
     ResponseBody::ALL.iter().copied().find(begins).unwrap_or(ResponseBody::Other)
 }
 
+/// Returns whether a `grpc-message` is that of a library's limit for the size of messages. The second text is grpc-java's.
+pub(super) fn is_size_limit(message: &[u8]) -> bool {
+    let start = &message[..message.len().min(100)];
+    let texts: [&[u8]; 2] = [b" larger than max", b"message exceeds maximum size"];
+    texts.iter().any(|text| start.windows(text.len()).any(|part| part == *text))
+}
+
 /// Recognizes the answers that have no text of their own by their headers. `header` returns the value of one.
 pub(super) fn classify_head<'h>(
     status: u16,

@@ -2,6 +2,7 @@
 
 mod bodies;
 mod http2;
+mod late_http2;
 mod waits;
 
 use std::io::{Read, Write};
@@ -298,4 +299,20 @@ async fn trap_24_the_ports_change_when_conntrack_forgets_a_connection() {
     let close = trace.close_of(trace.only_connection().1.socket.cookie);
     let Dialogue { wire_port, ports_changed, .. } = dialogue(&close);
     assert_eq!((wire_port, ports_changed, close.reset), (80, true, Some(Reset::Received)));
+}
+
+#[tokio::test]
+async fn reads_an_untracked_socket_once_there_is_room() {
+    let namespace = Namespace::new();
+    let scope = vec!["127.47.0.4/32".parse().expect("a range")];
+    let mut trace = Trace::with(&namespace, &ProbeConfig { scope, max_sockets: 1, ..ProbeConfig::default() });
+    let [first, mut second] = namespace.run(|| [(); 2].map(|()| Pair::open_at("127.47.0.4:0")));
+    let count_missed = |trace: &mut Trace| trace.probes.read_counts().expect("the counters").untracked_segments;
+    second.ask(GET).answer(OVERFLOW);
+    assert!(count_missed(&mut trace) >= 4);
+    drop(first.close_server());
+    trace.wait_for_ends(2, 0).await;
+    second.ask(GET).answer(OVERFLOW);
+    trace.detach();
+    assert_eq!(errors(&trace).len(), 1);
 }

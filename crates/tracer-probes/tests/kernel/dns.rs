@@ -297,3 +297,24 @@ async fn reads_nothing_outside_the_scope_or_if_it_is_off() {
     pod.search("sevrer", NXDOMAIN);
     assert_eq!((take_events(&mut trace), trace.probes.count_dns_answers()), (Vec::new(), 0));
 }
+
+#[tokio::test]
+async fn follows_a_question_that_the_node_translates() {
+    // The second client has an address of the node, which NAT replaces by one of the pods' range.
+    for (local, is_connected) in [("127.9.0.13:0", true), ("127.9.2.13:0", false)] {
+        let mut pod = DnsPod::new("127.9.0.13");
+        let mut trace = pod.trace();
+        pod.namespace.run(|| {
+            sh("iptables -t nat -A OUTPUT -p udp -d 127.9.1.13 -j DNAT --to-destination 127.9.0.13");
+            sh("iptables -t nat -A POSTROUTING -p udp -s 127.9.2.13 -j SNAT --to-source 127.9.0.13");
+        });
+        (pod.client, pod.called) = (bind(&pod.namespace, address(local)), address("127.9.1.13:53"));
+        if is_connected {
+            pod.client.connect(pod.called).unwrap();
+        }
+        pod.ask("a.example", A, FOUND);
+        pod.ask("b.example", A, NXDOMAIN);
+        pod.send(&question(1, "c.example", A));
+        assert_eq!(describe(&take_events(&mut trace)), ["1 nxdomain b.example", "1 no-answer c.example"], "{local}");
+    }
+}

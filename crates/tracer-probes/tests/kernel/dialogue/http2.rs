@@ -124,3 +124,42 @@ async fn a_head_of_references_costs_no_event() {
     let emitted = trace.probes.read_counts().expect("the counters").of(EventKind::Answer).emitted;
     assert_eq!((emitted, errors(&trace)), (1, vec![]));
 }
+
+#[tokio::test]
+async fn a_shed_block_of_references_keeps_the_table() {
+    for (shed, expected) in [(&b"\xbe"[..], &[13, 13][..]), (b"\x7e\x010", &[13])] {
+        let namespace = Namespace::new();
+        let scope = vec!["127.47.0.2/32".parse().expect("a range")];
+        let config = tracer_probes::ProbeConfig { scope, ring_bytes: 1 << 18, ..Default::default() };
+        let mut trace = Trace::with(&namespace, &config);
+        let mut pair = namespace.run(|| Pair::open_at("127.47.0.2:0"));
+        pair.start_http2().answer(&frame(1, 5, 1, &literal("grpc-status", "13")));
+        pair.answer(&frame(1, 5, 3, &literal("grpc-status", "0")));
+        for round in 1..=20 {
+            pair.answer(
+                &(0..250).flat_map(|number| frame(1, 5, 500 * round + 2 * number + 1, shed)).collect::<Vec<_>>(),
+            );
+        }
+        trace.drain();
+        assert_eq!(trace.probes.watch_backlog().reached(), None);
+        pair.answer(&frame(1, 5, 20_001, b"\xbf"));
+        trace.detach();
+        assert!(trace.probes.read_counts().expect("the counters").of(EventKind::Answer).decoded < 5000);
+        assert_eq!(grpc_statuses(&errors(&trace)), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_backlog_of_healthy_blocks_shows_without_an_event() {
+    let namespace = Namespace::new();
+    let scope = vec!["127.47.0.3/32".parse().expect("a range")];
+    let mut trace = Trace::with(&namespace, &tracer_probes::ProbeConfig { scope, ..Default::default() });
+    let mut pair = namespace.run(|| Pair::open_at("127.47.0.3:0"));
+    pair.start_http2().answer(&frame(1, 5, 1, &literal("grpc-status", "0")));
+    let (backlog, began) = (trace.probes.watch_backlog(), tracer_system::clock::ktime());
+    pair.answer(&(1..2000).flat_map(|number| frame(1, 5, 2 * number + 1, b"\xbe")).collect::<Vec<_>>());
+    trace.probes.read(&mut Vec::new()).await.expect("a batch");
+    assert!(backlog.reached().is_some_and(|reached| reached >= began));
+    trace.drain();
+    assert_eq!(backlog.reached(), None);
+}

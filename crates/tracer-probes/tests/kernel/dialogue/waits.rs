@@ -2,7 +2,7 @@
 
 use super::{GET, OK, Pair, call, frame, stay_silent};
 use crate::harness::{Namespace, Trace};
-use std::io::Write;
+use std::io::{Read, Write};
 use std::net::Shutdown;
 use tracer_engine::socket::{Direction, SocketChange, WaitStage};
 
@@ -86,4 +86,21 @@ async fn the_scan_reports_a_server_that_does_not_read() {
     assert_eq!(waits(&trace, &opaque), hang);
     assert_eq!(waits(&trace, &busy), hang[1..]);
     assert_eq!(waits(&trace, &idle), []);
+}
+
+#[tokio::test]
+#[ignore = "full: 10 seconds"]
+async fn a_server_that_has_read_gigabytes_of_one_turn_does_not_hang() {
+    let namespace = Namespace::new();
+    let mut trace = Trace::of(&namespace);
+    let mut pair = namespace.run(Pair::open);
+    let mut piece = vec![b'x'; 1 << 15];
+    for _ in 0..70_000 {
+        pair.client.write_all(&piece).and_then(|()| pair.server.read_exact(&mut piece)).expect("a piece");
+    }
+    stay_silent(4200);
+    pair.client.write_all(b"the next piece").expect("a write");
+    trace.probes.find_waiting_requests().expect("a scan");
+    trace.detach();
+    assert!(waits(&trace, &pair).iter().all(|(_, is_of_server, _)| !is_of_server), "{}", trace.list());
 }
