@@ -224,7 +224,7 @@ impl Daemon {
             status.set_tape_counter(tape.written());
         }
         scope.attach(probes.take_scope());
-        let lag = LagWatch::new(probes.take_lag_limit());
+        let lag = LagWatch::new(probes.take_lag_limit(), probes.watch_backlog());
         status.set_hooks(probes.hooks(), probes.missing_fields());
         // Set the event counts now. The `ProbeForwarder` updates them regularly, but `mesh-tracer status` may ask for
         // them before the first update.

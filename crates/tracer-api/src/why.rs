@@ -183,7 +183,7 @@ pub struct Example {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host: Option<Name>,
     pub count: u64,
-    /// The id of the newest flow, for `explain` and `observe`.
+    /// The id of the newest flow, for `explain` and `observe`. A slightly older flow with known first bytes is preferred.
     pub id: String,
     #[serde(with = "crate::record::time")]
     pub first: Timestamp,

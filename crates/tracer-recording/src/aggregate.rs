@@ -97,12 +97,16 @@ struct RecordLimiter {
     hasher: KeyHasherSeed,
     /// The next time at which a group must emit a record or be removed.
     due: Option<Ktime>,
+    /// The number of changes to the groups.
+    generation: u64,
 }
 
 /// A group of similar flows. Its key is a hash of `CoarseKey` and usually also of `FineKey`.
 #[derive(Debug)]
 struct FlowGroup {
     key: u64,
+    /// The value of `RecordLimiter::generation` at the last flow.
+    generation: u64,
     /// The record that waits for the end of the pause: the latest flow, and the count of all flows not reported yet.
     held: Option<(Box<FlowRecord>, Repetition)>,
     /// The earliest time for the next record.
@@ -196,8 +200,28 @@ impl FlowAggregator {
         groups.filter_map(|group| Some(group.held.as_ref()?.1.since)).min()
     }
 
+    /// Returns a number that changes whenever the result of `list_waiting_problems` may.
+    pub fn generation(&self) -> u64 {
+        self.flows.generation + self.failures.generation
+    }
+
+    /// Returns the waiting records of failures, and of flows that may have failed. Each has a number that stays the same
+    /// for as long as the record does.
+    pub fn list_waiting_problems(&self) -> impl Iterator<Item = (u64, &FlowRecord, Option<Repetition>)> {
+        (0..).zip([&self.flows, &self.failures]).flat_map(|(kind, limiter)| {
+            limiter.groups.iter().filter_map(move |group| {
+                let (record, repeated) = group.held.as_ref()?;
+                let is_problem = kind == 1 || matches!(record.verdict.class, Class::Rejected | Class::Undetermined);
+                let number = 2 * group.generation + kind;
+                (is_problem || record.symptom.is_some())
+                    .then(|| (number, &**record, (repeated.count != 1).then_some(*repeated)))
+            })
+        })
+    }
+
     /// Emits all records that wait in their groups.
     pub fn drain(&mut self, emit: &mut Emit<'_>) {
+        self.flows.generation += 1;
         for (_, group) in self.flows.groups.iter_mut().chain(self.failures.groups.iter_mut()) {
             group.emit(emit);
         }
@@ -214,6 +238,7 @@ impl RecordLimiter {
             tickets: FxHashMap::default(),
             hasher: KeyHasherSeed::default(),
             due: None,
+            generation: 0,
         }
     }
 
@@ -221,6 +246,7 @@ impl RecordLimiter {
         if self.due.is_none_or(|due| due > now) {
             return;
         }
+        self.generation += 1;
         let mut ended = Vec::new();
         for (ticket, group) in self.groups.iter_mut().filter(|(_, group)| group.due() <= now) {
             if group.held.is_none() {
@@ -242,10 +268,12 @@ impl RecordLimiter {
         if self.charge(&owner, record.at) {
             return emit(record, None);
         }
+        self.generation += 1;
         let key = self.group_key(&owner, &record, is_interim);
         let known = self.tickets.get(&key).copied();
         let ticket = known.unwrap_or_else(|| self.add_group(owner, key, emit));
         let Some(group) = self.groups.get_mut(ticket) else { return emit(record, None) };
+        group.generation = self.generation;
         group.take(record, is_interim, emit);
         let due = group.due();
         self.due = Some(self.due.map_or(due, |earliest| earliest.min(due)));
@@ -304,7 +332,7 @@ impl RecordLimiter {
 
     fn add_group(&mut self, owner: RecordOwner, key: u64, emit: &mut Emit<'_>) -> Ticket {
         let longest_pause = self.limits.longest_pause;
-        let group = FlowGroup { key, held: None, next: Ktime(0), pause: FIRST_PAUSE, longest_pause };
+        let group = FlowGroup { key, generation: 0, held: None, next: Ktime(0), pause: FIRST_PAUSE, longest_pause };
         let (ticket, evicted) = self.groups.push(owner, group);
         if let Some(mut evicted) = evicted {
             self.tickets.remove(&evicted.key);

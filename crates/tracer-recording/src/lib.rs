@@ -16,3 +16,4 @@ pub mod journal;
 pub mod inventory;
 pub mod tape;
 pub mod replay;
+pub mod waiting;

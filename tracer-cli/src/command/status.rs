@@ -105,6 +105,7 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
         events,
         behind_seconds,
         untracked_sockets,
+        last_untracked: _,
         late_events,
         limited_drop_events,
         shed,

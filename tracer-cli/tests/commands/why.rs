@@ -197,6 +197,38 @@ fn counts_all_flows_of_a_repeated_record() {
 }
 
 #[test]
+fn takes_a_flow_with_first_bytes_as_the_example() {
+    for (sends, expected) in [(["http", "http", "unknown"], 2), (["unknown", "http", "http"], 3), (["unknown"; 3], 3)] {
+        let lines = [
+            Flow { second: 1, id: 1, ..REJECTED },
+            Flow { second: 2, id: 2, ..REJECTED },
+            Flow { second: 3, id: 3, ..REJECTED },
+        ];
+        let lines = lines.iter().zip(sends).map(|(flow, send)| {
+            let mut record: Value = serde_json::from_str(&record(flow)).unwrap();
+            record["first_bytes"] = json!({"send": send});
+            record.to_string()
+        });
+        let answer = answer(&why(journal(&lines.collect::<Vec<_>>()).path(), &["shop/web-0", "-o", "json"]));
+        let id = answer["troubles"][0]["examples"][0]["id"].as_str().unwrap();
+        assert!(id.ends_with(&format!("-{expected}")), "{sends:?}: {answer}");
+    }
+}
+
+#[test]
+fn lists_a_group_of_rejections_that_spans_the_time_range() {
+    let mut group: Value = serde_json::from_str(&record(&Flow { second: 50, ..REJECTED })).unwrap();
+    group["repeated"] = json!({"count": 40, "since": time(10), "various": []});
+    let file = journal(&[record(&Flow { id: 9, ..ROUTED }), group.to_string()]);
+    for (since, until, expected) in [(20, 28, 1), (0, 8, 0), (51, 59, 0)] {
+        let mut program = std::process::Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
+        program.args(["why", "shop/web-0", "-o", "json", "--since", &time(since), "--until", &time(until)]);
+        let output = program.arg("--journal").arg(file.path()).output().unwrap();
+        assert_eq!(problems(&serde_json::from_slice(&output.stdout).unwrap()).len(), expected, "{since}");
+    }
+}
+
+#[test]
 fn hides_and_counts_probes_by_default() {
     let file = journal(&[record(&Flow { traffic: "probe", ..REJECTED })]);
     let text = stdout(&why(file.path(), &["shop/web-0"]));
@@ -560,12 +592,15 @@ fn the_state_of_a_daemon_is_a_gap_only_if_it_can_hide_a_failure_in_the_range() {
         ("hooks", skipped(json!(time(0))), "clear"),
         ("hooks", skipped(json!(time(2))), "incomplete"),
         ("hooks", skipped(Value::Null), "incomplete"),
+        ("last_untracked", json!(time(2)), "incomplete"),
+        ("last_untracked", Value::Null, "incomplete"),
         ("facts", withheld("ProxyConfig"), "clear"),
         ("facts", withheld("Pod"), "incomplete"),
     ] {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("flows.sock");
         let mut status = status();
+        (status["untracked_sockets"], status["last_untracked"]) = (json!(4), json!(time(0)));
         status[key] = value;
         let server = serve(&path, vec![join_lines(&[status.to_string(), record(&ROUTED), lost(9, 0, 0)])]);
         let args = ["shop/web-0", "-o", "json", "--since", "2026-11-23T10:00:01Z", "--socket", path.to_str().unwrap()];

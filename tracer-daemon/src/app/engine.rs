@@ -37,6 +37,7 @@ use tracer_recording::fold::RecordFolder;
 use tracer_recording::inventory::SharedInventory;
 use tracer_recording::output::OutputRecord;
 use tracer_recording::tape::{TapeInput, TapeRecorder};
+use tracer_recording::waiting::WaitingProblems;
 use tracer_system::clock::{self, Epoch};
 use tracer_system::memory;
 use tracing::{info, warn};
@@ -401,6 +402,7 @@ pub(super) struct RecordSinks {
     /// `remember_clients` looks these pods up, and stores them in the inventory.
     new_clients: Vec<(Peer, ObjectKey)>,
     aggregator: FlowAggregator,
+    waiting: WaitingProblems,
     batch: Vec<Arc<OutputRecord>>,
     epoch: Epoch,
 }
@@ -416,8 +418,21 @@ impl RecordSinks {
         epoch: Epoch,
     ) -> Self {
         let (aggregator, new_clients, batch) = (FlowAggregator::new(), Vec::new(), Vec::new());
-        let exporter = None;
-        Self { metrics, hub, journal, exporter, to_cluster, status, inventory, new_clients, aggregator, batch, epoch }
+        let (exporter, waiting) = (None, WaitingProblems::default());
+        Self {
+            metrics,
+            hub,
+            journal,
+            exporter,
+            to_cluster,
+            status,
+            inventory,
+            new_clients,
+            aggregator,
+            waiting,
+            batch,
+            epoch,
+        }
     }
 
     /// Adds the export by OpenTelemetry to the sinks.
@@ -541,8 +556,9 @@ impl RecordSinks {
     }
 
     fn publish(&mut self) {
+        let waiting = self.waiting.refresh(&self.aggregator, self.status.origin(), self.epoch);
         // The hub comes first: `RecordHub::search` relies on a journal that is never ahead of the hub.
-        let stored = self.hub.publish(&self.batch);
+        let stored = self.hub.publish_with_waiting(&self.batch, waiting);
         if let Some(journal) = &mut self.journal {
             for record in &stored {
                 journal.push(record);

@@ -4,7 +4,7 @@ use super::status::DaemonStatus;
 use std::time::Duration;
 use tracer_engine::socket::{KernelEvent, SocketChange};
 use tracer_istio::net::Ktime;
-use tracer_probes::LagLimit;
+use tracer_probes::{LagLimit, RingBacklog};
 use tracing::warn;
 
 /// A verdict takes about as long anyway.
@@ -13,15 +13,17 @@ const NOTABLE: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) struct LagWatch {
     limit: Option<LagLimit>,
+    backlog: RingBacklog,
 }
 
 impl LagWatch {
-    pub(super) fn new(limit: Option<LagLimit>) -> Self {
-        Self { limit }
+    pub(super) fn new(limit: Option<LagLimit>, backlog: RingBacklog) -> Self {
+        Self { limit, backlog }
     }
 
     /// Notes that the engine has had the events up to `reached`.
     pub(super) fn note(&mut self, reached: Ktime, now: Ktime, status: &DaemonStatus) {
+        let reached = self.backlog.reached().map_or(reached, |read| read.min(reached));
         let lag = now.since(reached);
         status.set_behind((lag >= NOTABLE).then_some(reached));
         if let Some(Err(error)) = self.limit.as_mut().map(|limit| limit.set_lag(lag)) {

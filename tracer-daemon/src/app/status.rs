@@ -68,6 +68,9 @@ struct StatusData {
     events: Vec<EventCount>,
     /// The number of sockets that the probes had no room to track.
     untracked: u64,
+    untracked_segments: u64,
+    /// When one of these two counts last grew.
+    last_untracked: Option<Timestamp>,
     /// The number of events that were reported late, because the kernel had skipped the probe that normally reports
     /// them.
     late: u64,
@@ -156,6 +159,7 @@ impl DaemonStatus {
 
     pub(super) fn set_behind(&self, reached: Option<Ktime>) {
         self.behind.store(reached.unwrap_or_default().0, Relaxed);
+        self.metrics.set_behind(reached.map_or(0, |reached| clock::ktime().since(reached).as_secs()));
     }
 
     pub(super) fn is_engine_active(&self) -> bool {
@@ -246,7 +250,10 @@ impl DaemonStatus {
         });
         self.with_state(|state| {
             state.events = events.into();
-            state.untracked = counts.untracked;
+            if (state.untracked, state.untracked_segments) != (counts.untracked, counts.untracked_segments) {
+                (state.untracked, state.untracked_segments) = (counts.untracked, counts.untracked_segments);
+                state.last_untracked = (counts.untracked > 0).then(clock::wall);
+            }
             (state.late, state.limited_drops) = (counts.recovered, counts.rate_limited);
         });
         self.metrics.set_late_and_limited(counts.recovered, counts.rate_limited);
@@ -391,6 +398,7 @@ impl DaemonStatus {
                 .filter(|reached| reached.0 != 0)
                 .map(|reached| clock::ktime().since(reached).as_secs()),
             untracked_sockets: untracked,
+            last_untracked: self.with_state(|state| state.last_untracked),
             late_events: late,
             limited_drop_events: limited_drops,
             shed: self.with_state(|state| state.shed.pods().to_vec()),

@@ -207,7 +207,7 @@ async fn answer(
         }
         Request::Observe(ObserveRequest { backlog, follow: is_following, texts, status, since }) => {
             let receiver = match (backlog, since) {
-                (Backlog::All, Some(since)) => send_history(write, state, since, &texts, status).await?,
+                (Backlog::All, Some(since)) => send_history(write, state, since, &texts, status, is_following).await?,
                 _ => send_backlog(write, state, backlog, &texts, status).await?,
             };
             if backlog == Backlog::All || !is_following {
@@ -251,10 +251,11 @@ async fn send_history(
     since: Timestamp,
     texts: &SearchTexts,
     with_status: bool,
+    is_following: bool,
 ) -> io::Result<Option<Receiver<Arc<OutputRecord>>>> {
     let _permit = SEARCHES.acquire().await.map_err(io::Error::other)?;
     let (hub, texts) = (Arc::clone(&state.hub), texts.clone());
-    let (mut search, receiver) = spawn_blocking(move || hub.search(since, &texts)).await?;
+    let (mut search, receiver) = spawn_blocking(move || hub.search(since, &texts, is_following)).await?;
     if with_status {
         send(write, (state.status)().to_line().as_bytes()).await?;
     }

@@ -26,6 +26,8 @@ use tracer_system::clock;
 const BACKLOG: usize = 2048;
 /// The number of records in the backlog of failures.
 const FAILURES: usize = 2048;
+/// The number of records in `HubState::returned`. It exceeds the number of groups.
+const RETURNED: usize = 1024;
 /// The maximum number of records by which a reader may be behind.
 const LAG: usize = 2048;
 /// The approximate number of bytes in `JournalFolds::emitted`.
@@ -48,6 +50,10 @@ struct HubState {
     backlog: RecentRecords,
     failures: RecentRecords,
     folds: Option<JournalFolds>,
+    /// The problems that wait in the aggregator's groups.
+    waiting: Vec<Arc<OutputRecord>>,
+    /// The latest of them that searches have returned. A reader asks about their ids after the groups have changed.
+    returned: VecDeque<Arc<OutputRecord>>,
     /// `None` once the hub is closed.
     sender: Option<Sender<Arc<OutputRecord>>>,
 }
@@ -80,7 +86,8 @@ impl RecordHub {
     pub fn with_journal(origin: Arc<Origin>, journal: JournalFiles) -> Arc<Self> {
         let (sender, _) = broadcast::channel(LAG);
         let (backlog, failures) = (RecentRecords::new(BACKLOG), RecentRecords::new(FAILURES));
-        let state = Mutex::new(HubState { backlog, failures, folds: None, sender: Some(sender) });
+        let (waiting, returned) = Default::default();
+        let state = Mutex::new(HubState { backlog, failures, folds: None, waiting, returned, sender: Some(sender) });
         Arc::new(Self {
             state,
             origin,
@@ -107,7 +114,19 @@ impl RecordHub {
 
     /// Passes records to the backlog and the readers. Returns the records that the journal must now get.
     pub fn publish(&self, batch: &[Arc<OutputRecord>]) -> Vec<Arc<OutputRecord>> {
+        self.publish_with_waiting(batch, None)
+    }
+
+    /// Like `publish`, but can replace the waiting problems in the same step, so that a search has each flow once.
+    pub fn publish_with_waiting(
+        &self,
+        batch: &[Arc<OutputRecord>],
+        waiting: Option<Vec<Arc<OutputRecord>>>,
+    ) -> Vec<Arc<OutputRecord>> {
         let mut state = self.lock();
+        if let Some(waiting) = waiting {
+            state.waiting = waiting;
+        }
         for record in batch {
             state.backlog.push(record);
             if record.is_kept_apart() {
@@ -159,7 +178,8 @@ impl RecordHub {
         };
         let state = self.lock();
         let latest = |is_wanted: &dyn Fn(&FlowRecord) -> bool| {
-            let mut records = state.backlog.records.iter().rev().chain(state.failures.records.iter().rev());
+            let records = state.backlog.records.iter().rev().chain(state.failures.records.iter().rev());
+            let mut records = records.chain(&state.returned);
             records.find(|record| record.flow().is_some_and(|record| record.id == flow && is_wanted(record))).cloned()
         };
         latest(&is_preferred)
@@ -192,22 +212,32 @@ impl RecordHub {
     }
 
     /// Like `subscribe`, but begins a search for the records since a time, in the journals and in both backlogs. This
-    /// method reads files, so it blocks.
-    pub fn search(&self, since: Timestamp, texts: &SearchTexts) -> (RecordSearch, Option<Receiver<Arc<OutputRecord>>>) {
+    /// method reads files, so it blocks. A reader that `is_following` gets the waiting problems only from the receiver.
+    pub fn search(
+        &self,
+        since: Timestamp,
+        texts: &SearchTexts,
+        is_following: bool,
+    ) -> (RecordSearch, Option<Receiver<Arc<OutputRecord>>>) {
         // The journal may write this notice at any time, so it is read before the files are opened.
         let unwritten = self.journal.unwritten();
         // The files are opened next, so the receiver gets none of their lines again. The records that still wait for
         // the journal are in memory.
         let search = self.journal.search(since, texts);
         let folds_apply = self.journal.journal_since().is_some();
-        let state = self.lock();
+        let mut state = self.lock();
+        let waiting = if is_following { Vec::new() } else { state.waiting.clone() };
+        for record in &waiting {
+            state.returned.truncate(RETURNED - 1);
+            state.returned.push_front(Arc::clone(record));
+        }
         let folds = state.folds.as_ref().filter(|_| folds_apply);
         let mut records: Vec<_> = match folds {
             Some(folds) => folds.emitted.iter().cloned().chain(folds.folder.copy_waiting()).collect(),
             // The files have the records of earlier daemons, possibly with other bytes than the copies in the backlog.
             None => state.backlog.records.iter().filter(|record| !record.is_from_journal()).cloned().collect(),
         };
-        records.extend(state.failures.records.iter().cloned());
+        records.extend(state.failures.records.iter().cloned().chain(waiting));
         // The backlog makes up for what the journal has lost, as long as it has evicted none of that.
         let complete_since = state.backlog.evicted.unwrap_or(self.origin.started);
         let unwritten = unwritten.filter(|outage| folds.is_some() || outage.since <= complete_since);

@@ -51,6 +51,7 @@ meshtracer_attributions_total counter end result
 meshtracer_series_limited_total counter metric
 meshtracer_contradictions_total counter reason
 meshtracer_verdicts_revised_total counter from to
+meshtracer_behind_seconds gauge
 meshtracer_build_info gauge version revision kernel
 ";
 const F: &str = "reporter source_workload source_workload_namespace destination_workload \

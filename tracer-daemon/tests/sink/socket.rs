@@ -92,6 +92,7 @@ fn status() -> Status {
         events: Vec::new(),
         behind_seconds: None,
         untracked_sockets: 0,
+        last_untracked: None,
         shed: Vec::new(),
         late_events: 0,
         limited_drop_events: 0,

@@ -275,52 +275,68 @@ spec:
         sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, destination_service_name, destination_service_namespace, reason, cause) (rate(meshtracer_flow_rejections_total{reporter="source"}[5m]) or rate(meshtracer_flow_rejections_total{reporter="destination",source_workload="unknown"}[5m]))
     - alert: MeshTracerFlowsRejected
       expr: >-
-        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) (rate(meshtracer_flow_rejections_total{reason!~"request-too-large|rate-limited|answered-by-filter|invalid-response|ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|dropped|stale-pod-ip|keep-alive-race|server-terminating|server-crashed|listener-drained|circuit-breaker-open|route-timeout|proxy-idle-timeout|mesh-handshake-failed|connection-state-lost|packets-lost|no-answer|answer-cut|dns-name-not-found|dns-no-answer|dns-server-error"}[5m])) > 0 unless on (source_workload, reason, cause) (meshtracer_flow_rejections_total{source_workload="unknown",reason=~"no-route|gateway-wrong-protocol"} or meshtracer_flow_rejections_total{source_workload="unknown",cause=~"host-not-served|server-name-unknown|server-name-missing|client-certificate-missing"})
+        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) (rate(meshtracer_flow_rejections_total{reason!~"request-too-large|rate-limited|answered-by-filter|invalid-response|ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|dropped|stale-pod-ip|keep-alive-race|server-terminating|server-crashed|listener-drained|circuit-breaker-open|route-timeout|proxy-idle-timeout|mesh-handshake-failed|connection-state-lost|packets-lost|no-answer|answer-cut|dns-name-not-found|dns-no-answer|dns-server-error"}[5m]) > 0) unless on (source_workload, reason, cause) (meshtracer_flow_rejections_total{source_workload="unknown",reason=~"no-route|gateway-wrong-protocol"} or meshtracer_flow_rejections_total{source_workload="unknown",cause=~"host-not-served|server-name-unknown|server-name-missing|client-certificate-missing"})
       for: 5m
       labels:
         severity: warning
+        subject: >-
+          {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "unnamed" }}
       annotations:
         summary: >-
-          {{ $labels.source_workload_namespace }}/{{ $labels.source_workload }} -> {{ $labels.destination_workload_namespace }}/{{ $labels.destination_workload }}: {{ $labels.reason }} ({{ $labels.cause }})
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed client" }} -> {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ with $name }}{{ . }}{{ else }}{{ range $index, $service := printf "source_workload_namespace=%q,source_workload=%q,destination_workload_namespace=%q,destination_workload=%q,reason=%q,cause=~%q,destination_service_name!~'unknown|other|'" $labels.source_workload_namespace $labels.source_workload $labels.destination_workload_namespace $labels.destination_workload $labels.reason (or $labels.cause ".*") | printf "topk(3, sum by (destination_service_namespace, destination_service_name) (rate(meshtracer_flow_rejections_total{%[1]s}[5m]) > 0 or rate(meshtracer_failures_total{%[1]s}[5m]) > 0))" | query | sortByLabel "destination_service_name" }}{{ if $index }}, {{ end }}{{ $service.Labels.destination_service_namespace }}/{{ $service.Labels.destination_service_name }}{{ else }}an outside or unnamed server{{ end }}{{ end }}: {{ reReplaceAll "^(unknown|other)$" "no certain reason" $labels.reason }}{{ if not (match "^(unknown|other|)$" $labels.cause) }} ({{ $labels.cause }}){{ end }}
+        why: >-
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}mesh-tracer why -A{{ with $name }} {{ . }}{{ end }} --all
         description: >-
           The mesh rejects or stalls connections between two workloads.
         runbook: >-
           docs/reasons.md#{{ $labels.reason }}
     - alert: MeshTracerFlowsUnanswered
       expr: >-
-        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason) (rate(meshtracer_flow_rejections_total{reason=~"ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip",traffic!="probe"}[5m])) > 0
+        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason) (rate(meshtracer_flow_rejections_total{reason=~"ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip",traffic!="probe"}[5m]) > 0 unless (rate(meshtracer_flow_rejections_total{traffic="control-plane",destination_service_name=~"istiod.*",reason=~"ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip"}[5m]) > 0 or rate(meshtracer_flow_rejections_total{traffic="control-plane",destination_workload=~"istiod.*",reason=~"ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip"}[5m]) > 0)) or sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, destination_service_name, destination_service_namespace, traffic) (rate(meshtracer_flow_rejections_total{traffic="control-plane",destination_service_name=~"istiod.*",reason=~"ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip"}[5m]) > 0 or rate(meshtracer_flow_rejections_total{traffic="control-plane",destination_workload=~"istiod.*",reason=~"ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip"}[5m]) > 0)
       for: 5m
       labels:
         severity: warning
+        subject: >-
+          {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "unnamed" }}
       annotations:
         summary: >-
-          {{ $labels.source_workload_namespace }}/{{ $labels.source_workload }} -> {{ $labels.destination_workload_namespace }}/{{ $labels.destination_workload }}: {{ $labels.reason }}
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed client" }} -> {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ with $name }}{{ . }}{{ else }}{{ range $index, $service := printf "source_workload_namespace=%q,source_workload=%q,destination_workload_namespace=%q,destination_workload=%q,reason=%q,cause=~%q,destination_service_name!~'unknown|other|'" $labels.source_workload_namespace $labels.source_workload $labels.destination_workload_namespace $labels.destination_workload $labels.reason (or $labels.cause ".*") | printf "topk(3, sum by (destination_service_namespace, destination_service_name) (rate(meshtracer_flow_rejections_total{%[1]s}[5m]) > 0 or rate(meshtracer_failures_total{%[1]s}[5m]) > 0))" | query | sortByLabel "destination_service_name" }}{{ if $index }}, {{ end }}{{ $service.Labels.destination_service_namespace }}/{{ $service.Labels.destination_service_name }}{{ else }}an outside or unnamed server{{ end }}{{ end }}: {{ reReplaceAll "^(unknown|other)$" "no certain reason" $labels.reason }}{{ if not (match "^(unknown|other|)$" $labels.cause) }} ({{ $labels.cause }}){{ end }}
+        why: >-
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}mesh-tracer why -A{{ with $name }} {{ . }}{{ end }} --all
         description: >-
           Connections between two workloads are refused or not answered.
         runbook: >-
           docs/reasons.md#{{ $labels.reason }}
     - alert: MeshTracerRequestsFailed
       expr: >-
-        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) (rate(meshtracer_failures_total{reason!="application-error",traffic!="probe"}[5m])) > 0 unless on (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason) rate(meshtracer_flow_rejections_total{reason!~"request-too-large|rate-limited|answered-by-filter|invalid-response|keep-alive-race|server-terminating|server-crashed|listener-drained|circuit-breaker-open|route-timeout|proxy-idle-timeout|mesh-handshake-failed|connection-state-lost|packets-lost|no-answer|answer-cut|dns-name-not-found|dns-no-answer|dns-server-error",traffic!="probe"}[5m]) > 0 or sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) (rate(meshtracer_flow_rejections_total{reason=~"request-too-large|rate-limited|answered-by-filter|invalid-response|keep-alive-race|server-terminating|server-crashed|listener-drained|circuit-breaker-open|route-timeout|proxy-idle-timeout|mesh-handshake-failed|connection-state-lost|packets-lost|no-answer|answer-cut|dns-name-not-found|dns-no-answer|dns-server-error",traffic!="probe"}[5m])) > 0
+        sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) (rate(meshtracer_failures_total{reason!="application-error",traffic!="probe"}[5m]) > 0) unless on (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason) rate(meshtracer_flow_rejections_total{reason!~"request-too-large|rate-limited|answered-by-filter|invalid-response|keep-alive-race|server-terminating|server-crashed|listener-drained|circuit-breaker-open|route-timeout|proxy-idle-timeout|mesh-handshake-failed|connection-state-lost|packets-lost|no-answer|answer-cut|dns-name-not-found|dns-no-answer|dns-server-error",traffic!="probe"}[5m]) > 0 or sum by (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace, reason, cause) (rate(meshtracer_flow_rejections_total{reason=~"request-too-large|rate-limited|answered-by-filter|invalid-response|keep-alive-race|server-terminating|server-crashed|listener-drained|circuit-breaker-open|route-timeout|proxy-idle-timeout|mesh-handshake-failed|connection-state-lost|packets-lost|no-answer|answer-cut|dns-name-not-found|dns-no-answer|dns-server-error",traffic!="probe"}[5m]) > 0)
       for: 5m
       labels:
         severity: warning
+        subject: >-
+          {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "unnamed" }}
       annotations:
         summary: >-
-          {{ $labels.source_workload_namespace }}/{{ $labels.source_workload }} -> {{ $labels.destination_workload_namespace }}/{{ $labels.destination_workload }}: {{ $labels.reason }} ({{ $labels.cause }})
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed client" }} -> {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ with $name }}{{ . }}{{ else }}{{ range $index, $service := printf "source_workload_namespace=%q,source_workload=%q,destination_workload_namespace=%q,destination_workload=%q,reason=%q,cause=~%q,destination_service_name!~'unknown|other|'" $labels.source_workload_namespace $labels.source_workload $labels.destination_workload_namespace $labels.destination_workload $labels.reason (or $labels.cause ".*") | printf "topk(3, sum by (destination_service_namespace, destination_service_name) (rate(meshtracer_flow_rejections_total{%[1]s}[5m]) > 0 or rate(meshtracer_failures_total{%[1]s}[5m]) > 0))" | query | sortByLabel "destination_service_name" }}{{ if $index }}, {{ end }}{{ $service.Labels.destination_service_namespace }}/{{ $service.Labels.destination_service_name }}{{ else }}an outside or unnamed server{{ end }}{{ end }}: {{ reReplaceAll "^(unknown|other)$" "no certain reason" $labels.reason }}{{ if not (match "^(unknown|other|)$" $labels.cause) }} ({{ $labels.cause }}){{ end }}
+        why: >-
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}mesh-tracer why -A{{ with $name }} {{ . }}{{ end }} --all
         description: >-
           Requests between two workloads fail, and not because the application answers with an error.
         runbook: >-
           docs/reasons.md#{{ $labels.reason }}
     - alert: MeshTracerPacketsDropped
       expr: >-
-        sum by (reason, destination_workload, destination_workload_namespace) (rate(meshtracer_drops_total{reason!="NO_SOCKET"}[5m])) > 0
+        sum by (destination_workload, destination_workload_namespace, reason) (rate(meshtracer_drops_total{reason!="NO_SOCKET"}[5m]) unless ((meshtracer_drops_total{reason="TCP_CLOSE"} or meshtracer_drops_total{reason="NETFILTER_DROP"} and on (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace) rate(meshtracer_flow_rejections_total{reason="refused",traffic!="probe"}[5m]) > 0) unless on (source_workload, source_workload_namespace, destination_workload, destination_workload_namespace) rate(meshtracer_flow_rejections_total{reason="dropped"}[5m]) > 0)) > 0
       for: 5m
       labels:
         severity: warning
+        subject: >-
+          {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "unnamed" }}
       annotations:
         summary: >-
-          to {{ $labels.destination_workload_namespace }}/{{ $labels.destination_workload }}: {{ $labels.reason }}
+          to {{ $name := "" }}{{ range args (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed server" }}: {{ $labels.reason }}
+        why: >-
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}mesh-tracer why -A{{ with $name }} {{ . }}{{ end }} --all
         description: >-
           The kernel drops packets of connections between pods.
         runbook: >-
@@ -331,9 +347,13 @@ spec:
       for: 15m
       labels:
         severity: info
+        subject: >-
+          {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "unnamed" }}
       annotations:
         summary: >-
-          {{ $labels.source_workload_namespace }}/{{ $labels.source_workload }} -> {{ $labels.destination_workload_namespace }}/{{ $labels.destination_workload }}: {{ $labels.reason }}
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an outside or unnamed client" }} -> {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ with $name }}{{ . }}{{ else }}{{ range $index, $service := printf "source_workload_namespace=%q,source_workload=%q,destination_workload_namespace=%q,destination_workload=%q,reason=%q,cause=~%q,destination_service_name!~'unknown|other|'" $labels.source_workload_namespace $labels.source_workload $labels.destination_workload_namespace $labels.destination_workload $labels.reason (or $labels.cause ".*") | printf "topk(3, sum by (destination_service_namespace, destination_service_name) (rate(meshtracer_flows_total{%[1]s}[5m]) > 0))" | query | sortByLabel "destination_service_name" }}{{ if $index }}, {{ end }}{{ $service.Labels.destination_service_namespace }}/{{ $service.Labels.destination_service_name }}{{ else }}an outside or unnamed server{{ end }}{{ end }}: {{ reReplaceAll "^(unknown|other)$" "no certain reason" $labels.reason }}{{ if not (match "^(unknown|other|)$" $labels.cause) }} ({{ $labels.cause }}){{ end }}
+        why: >-
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}mesh-tracer why -A{{ with $name }} {{ . }}{{ end }} --all
         description: >-
           Connections to pods of the mesh use plaintext, and will fail once the destination is STRICT.
         runbook: >-
@@ -351,6 +371,62 @@ spec:
           The evidence from the kernel fits no route of the configuration: the facts are stale, or mesh-tracer has a bug.
         runbook: >-
           docs/reasons.md#facts-contradict-evidence
+    - alert: MeshTracerIstiodUnreachable
+      expr: >-
+        sum by (destination_service_name, destination_service_namespace, traffic) (rate(meshtracer_flow_rejections_total{traffic="control-plane",destination_service_name=~"istiod.*",reason=~"ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip"}[5m]) > 0 or label_join(label_join(sum by (destination_workload, destination_workload_namespace, traffic) (rate(meshtracer_flow_rejections_total{traffic="control-plane",destination_workload=~"istiod.*",reason=~"ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip"}[5m]) > 0 unless rate(meshtracer_flow_rejections_total{traffic="control-plane",destination_service_name=~"istiod.*",reason=~"ztunnel-not-serving|app-not-listening|refused|timed-out|unreachable|abandoned|stale-pod-ip"}[5m]) > 0), "destination_service_name", "", "destination_workload"), "destination_service_namespace", "", "destination_workload_namespace"))
+      for: 5m
+      labels:
+        severity: warning
+        subject: >-
+          {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "unnamed" }}
+      annotations:
+        summary: >-
+          proxies -> {{ $name := "" }}{{ range args (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) (print $labels.source_workload_namespace "/" $labels.source_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "unnamed" }}: refused or not answered
+        why: >-
+          {{ $name := "" }}{{ range args (print $labels.source_workload_namespace "/" $labels.source_workload) (print $labels.destination_service_namespace "/" $labels.destination_service_name) (print $labels.destination_workload_namespace "/" $labels.destination_workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}mesh-tracer why -A{{ with $name }} {{ . }}{{ end }} --all
+        description: >-
+          Connections to istiod are refused or not answered, so these proxies get no new endpoints or certificates.
+        runbook: >-
+          docs/reasons.md#alerts
+    - alert: MeshTracerDaemonMissing
+      expr: >-
+        count by (instance) (up{job=~"(.*/)?mesh-tracer"} == 0 or last_over_time(meshtracer_build_info[1d]) and on (job, instance) up == 0 or last_over_time(meshtracer_build_info[1d]) and on (instance) label_join(count by (node) (kube_node_info), "instance", "", "node")) unless on (instance) meshtracer_build_info or absent(meshtracer_build_info)
+      for: 5m
+      labels:
+        severity: warning
+      annotations:
+        summary: >-
+          {{ or $labels.instance "all nodes" }}
+        description: >-
+          A daemon does not run or cannot be scraped, so the failures of its node raise no alert.
+        runbook: >-
+          docs/reasons.md#alerts
+    - alert: MeshTracerDaemonBehind
+      expr: >-
+        max by (instance) (quantile_over_time(0.5, meshtracer_behind_seconds[5m])) > 0
+      for: 5m
+      labels:
+        severity: warning
+      annotations:
+        summary: >-
+          {{ $labels.instance }}
+        description: >-
+          A daemon is behind the kernel's events for most of the time, so its answers and metrics are late.
+        runbook: >-
+          docs/reasons.md#alerts
+    - alert: MeshTracerRecordsLost
+      expr: >-
+        sum by (instance, sink) (rate(meshtracer_records_lost_total{sink=~"journal|failure-journal"}[15m]) or rate(meshtracer_records_lost_total{sink="otlp"}[5m])) > 0
+      for: 5m
+      labels:
+        severity: warning
+      annotations:
+        summary: >-
+          {{ $labels.instance }}: {{ $labels.sink }}
+        description: >-
+          A journal or the export of a node loses records, so later answers lack them (see `mesh-tracer status`).
+        runbook: >-
+          docs/reasons.md#alerts
     - alert: MeshTracerEventsLost
       expr: >-
         sum by (instance, kind) (rate(meshtracer_events_total{stage="lost"}[5m])) > 0
@@ -366,13 +442,13 @@ spec:
           docs/reasons.md#alerts
     - alert: MeshTracerFailuresSampled
       expr: >-
-        sum by (workload, workload_namespace) (rate(meshtracer_shed_failures_total[5m])) > 0
+        sum by (workload, workload_namespace) (rate(meshtracer_shed_failures_total{kind!="unread"}[5m])) > 0
       for: 5m
       labels:
         severity: warning
       annotations:
         summary: >-
-          {{ $labels.workload_namespace }}/{{ $labels.workload }}
+          {{ $name := "" }}{{ range args (print $labels.workload_namespace "/" $labels.workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an unnamed workload" }}
         description: >-
           A workload has more failures than its budget, so the metrics of failures and rejections are too low for it (see `mesh-tracer why`).
         runbook: >-
@@ -385,7 +461,7 @@ spec:
         severity: info
       annotations:
         summary: >-
-          {{ $labels.workload_namespace }}/{{ $labels.workload }}
+          {{ $name := "" }}{{ range args (print $labels.workload_namespace "/" $labels.workload) }}{{ if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ $name = . }}{{ end }}{{ end }}{{ or $name "an unnamed workload" }}
         description: >-
           A workload opens or accepts more connections than its budget, so the metrics of flows are too low for it.
         runbook: >-

@@ -126,7 +126,10 @@ impl SearchResult {
         } else if record.is_folded() {
             record.folded_flows().filter(|flow| range.contains(flow.time)).count() as u64
         } else {
-            u64::from(range.contains(record.time) || record.has_problem() && range.contains(first))
+            u64::from(
+                range.contains(record.time)
+                    || record.has_problem() && first <= range.until && record.time >= range.since,
+            )
         };
         if in_range == 0 {
             return;

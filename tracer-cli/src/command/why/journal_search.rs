@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use memchr::memmem::Finder;
 use std::ops::ControlFlow;
 use std::time::Duration;
-use tracer_api::{FOLDED_TEXT, Line, Record, SearchTexts};
+use tracer_api::{Line, Record, SearchTexts};
 use tracer_program::exit::CommandError;
 use tracer_recording::aggregate::LONGEST_DELAY;
 use tracer_recording::lines::SeenLines;
@@ -52,13 +52,13 @@ pub(super) fn search_journals(
         }
         ControlFlow::Continue(())
     })?;
-    // A fold has the time of its last flow, so a later one can list flows of the range.
+    // A fold or a group has the time of its last flow, so a later one can list flows of the range.
     let later =
         TimeRange { since: range.until, until: range.until.checked_add(LONGEST_FOLD).unwrap_or(Timestamp::MAX) };
     let mut texts = subject.search_texts();
-    texts.0.push(vec![FOLDED_TEXT.to_owned()]);
+    texts.0.push(vec![r#""repeated":{"#.to_owned()]);
     search_lines(journals, &texts, later, |record| {
-        if record.time > range.until && record.is_folded() {
+        if record.time > range.until && record.repeated.is_some() {
             result.add_record(record, None, subject, range);
         }
         ControlFlow::Continue(())

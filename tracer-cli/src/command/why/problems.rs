@@ -181,11 +181,13 @@ fn find_examples(series: &[Series], reports: &[&Report], is_in_series: impl Fn(&
     for ((from, to, pod, host), reports) in pairs {
         let Some(newest) = reports.iter().max_by_key(|report| report.time) else { continue };
         let flows = &series[newest.series].examples;
-        let is_example = |(time, id): &&(Timestamp, String)| match newest.kind {
+        let is_example = |(time, id, _): &&(Timestamp, String, bool)| match newest.kind {
             ReportKind::FailedRequests => *time <= newest.time,
             _ => is_in_series(id, newest.series),
         };
-        let id = flows.iter().find(is_example).or(flows.first()).map(|(_, id)| id.clone()).unwrap_or_default();
+        // A proxy can close before the client has sent anything. A fix that needs HTTP cannot be checked with such a flow.
+        let example = flows.iter().filter(is_example).min_by_key(|(.., has_bytes)| !has_bytes);
+        let id = example.or(flows.first()).map(|(_, id, _)| id.clone()).unwrap_or_default();
         let (from, to, pod, host) = (from.clone(), to.clone(), pod.clone(), host.clone());
         let first = reports.iter().map(|report| report.since).fold(newest.time, Timestamp::min);
         examples.push(Example { from, to, pod, host, count: count(series, &reports), id, first, last: newest.time });

@@ -52,9 +52,9 @@ pub(super) struct Series {
     /// Whether a record shows that the calls use HTTP.
     pub(super) is_http: bool,
     pub(super) newest: RecordTexts,
-    /// Time and id of the latest flows, the newest first. Keeping one flow is not enough, because a later record can
-    /// change the flow's verdict and so move the flow out of the series.
-    pub(super) examples: Vec<(Timestamp, String)>,
+    /// Time and id of the latest flows, the newest first, and whether their first bytes are known. Keeping one flow is
+    /// not enough, because a later record can change the flow's verdict and so move the flow out of the series.
+    pub(super) examples: Vec<(Timestamp, String, bool)>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -161,10 +161,11 @@ impl SeriesTable {
         if record.time > newest.time {
             *newest = RecordTexts::new(record);
         }
-        let position = examples.partition_point(|(time, _)| *time >= record.time);
-        if position < MAX_NEWEST && examples[..position].iter().all(|(_, id)| *id != record.id) {
-            examples.retain(|(_, id)| *id != record.id);
-            examples.insert(position, (record.time, record.id.clone()));
+        let position = examples.partition_point(|(time, ..)| *time >= record.time);
+        if position < MAX_NEWEST && examples[..position].iter().all(|(_, id, _)| *id != record.id) {
+            examples.retain(|(_, id, _)| *id != record.id);
+            let has_bytes = record.first_bytes.as_ref().is_none_or(|bytes| bytes.send != "unknown");
+            examples.insert(position, (record.time, record.id.clone(), has_bytes));
             examples.truncate(MAX_NEWEST);
         }
         let since = record.repeated.as_ref().map_or(record.time, |repeated| repeated.since);

@@ -17,6 +17,7 @@ pub struct DaemonMetrics {
     late_events: Counter,
     limited_drop_events: Counter,
     blind: Gauge,
+    behind: Gauge,
     attached: Family<ProbeLabels, Gauge>,
     off: Family<MissingProbeLabels, Gauge>,
     missed: Family<ProbeLabels, Counter>,
@@ -73,6 +74,7 @@ impl DaemonMetrics {
             late_events: Counter::default(),
             limited_drop_events: Counter::default(),
             blind: Gauge::default(),
+            behind: Gauge::default(),
             attached: Family::default(),
             off: Family::default(),
             missed: Family::default(),
@@ -90,6 +92,7 @@ impl DaemonMetrics {
             late_events,
             limited_drop_events,
             blind,
+            behind,
             attached,
             off,
             missed,
@@ -118,6 +121,8 @@ impl DaemonMetrics {
             "1 while the cgroup mount lacks pods of this node, whose payload and failed requests are then not seen",
             blind,
         );
+        let help = "Age of the kernel events that the daemon handles now, or 0 if it is less than two seconds";
+        registry.register_with_unit("behind", help, Unit::Seconds, behind);
         registry.register("probe_attached", "1 while the probe is attached", attached);
         registry.register(
             "probe_off",
@@ -172,6 +177,10 @@ impl DaemonMetrics {
         if !attached {
             self.off.get_or_create(&MissingProbeLabels { probe, without }).set(1);
         }
+    }
+
+    pub fn set_behind(&self, seconds: u64) {
+        self.behind.set(seconds.cast_signed());
     }
 
     pub fn set_blind(&self, is_blind: bool) {

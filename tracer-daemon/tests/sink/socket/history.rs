@@ -14,8 +14,10 @@ use tracer_daemon::sink::RecordHub;
 use tracer_daemon::sink::journal::Journal;
 use tracer_engine::record::{FlowId, FlowRecord, VerdictScope};
 use tracer_istio::net::Ktime;
+use tracer_recording::aggregate::FlowAggregator;
 use tracer_recording::journal::{failure_journal, predecessor};
 use tracer_recording::output::OutputRecord;
+use tracer_recording::waiting::WaitingProblems;
 
 /// Room for a few hundred records.
 const SMALL: u64 = 400_000;
@@ -151,7 +153,7 @@ fn skips_damaged_lines_and_removes_control_characters() {
 
 /// Returns the parsed lines of a search for all records.
 fn search_all(hub: &RecordHub) -> Vec<Line> {
-    let (mut search, _) = hub.search(time(0), &SearchTexts::default());
+    let (mut search, _) = hub.search(time(0), &SearchTexts::default(), false);
     let text = String::from_utf8(search.next_chunk(usize::MAX)).unwrap();
     text.lines().map(|line| tracer_api::read_line(line).unwrap()).collect()
 }
@@ -217,4 +219,35 @@ fn each_daemon_admits_the_time_since_its_predecessor_held_records() {
     let wanted = [(100, 4000), (4100, 5000), (5100, 6000), (6100, 7000), (7100, 8000), (8100, 9000)];
     let wanted = wanted.map(|(since, until)| (OutageCause::Restart, time(since), time(until)));
     assert_eq!(restarts.iter().map(times).collect::<Vec<_>>(), wanted);
+}
+
+#[test]
+fn a_search_has_each_rejection_of_a_busy_pod_at_once() {
+    let (hub, mut aggregator, mut waiting) =
+        (RecordHub::new(origin()), FlowAggregator::new(), WaitingProblems::default());
+    let search = |is_following| {
+        let lines = hub.search(time(0), &SearchTexts::default(), is_following).0.next_chunk(usize::MAX);
+        let lines = String::from_utf8(lines).unwrap();
+        let count = |line| match tracer_api::read_line(line) {
+            Ok(Line::Record(record)) => record.repeated.map_or(1, |repeated| repeated.count),
+            other => panic!("{other:?}"),
+        };
+        lines.lines().map(count).sum::<u64>()
+    };
+    for second in 1..=35 {
+        let (at, mut batch) = (Ktime(0) + Duration::from_secs(second), Vec::new());
+        // The healthy flows use up the pod's allowance.
+        let healthy = FlowRecord { at, verdict: healthy().verdict, ..rejected() };
+        let healthy = std::iter::repeat_n(healthy, if second == 1 { 2100 } else { 2 });
+        for record in healthy.chain([FlowRecord { at, id: FlowId(1000 + second), ..rejected() }]) {
+            aggregator.take_flow(Box::new(record), &mut |flow, repeated| {
+                batch.push(OutputRecord::from_flow(flow, repeated, &origin(), epoch()));
+            });
+        }
+        batch.retain(|record| record.is_kept_apart());
+        hub.publish_with_waiting(&batch, waiting.refresh(&aggregator, &origin(), epoch()));
+        assert_eq!(search(false), second);
+    }
+    assert!(search(true) < 35, "a reader that follows would get the waiting flows twice");
+    assert!(hub.find(&origin().record_id(FlowId(1034)), |_| true).is_ok());
 }
