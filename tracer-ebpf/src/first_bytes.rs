@@ -178,11 +178,15 @@ fn note_syn(ctx: &SkBuffContext, segment: TcpSegment) {
 
 #[inline(always)]
 fn note_reset(ctx: &SkBuffContext, state: i32, direction: u32) {
-    if state != CLOSE
-        && let Some(socket) = live_sockets::find(packet_cookie(ctx))
-    {
+    if state == CLOSE {
+        return;
+    }
+    let cookie = packet_cookie(ctx);
+    if let Some(socket) = live_sockets::find(cookie) {
         *if direction == direction::SENT { &mut socket.reset_sent } else { &mut socket.reset_received } = 1;
         socket.closed_at = ring::now();
+    } else if state == ESTABLISHED && !live_sockets::is_skipped(cookie) {
+        ring::increment(counter::UNTRACKED_SEGMENTS);
     }
 }
 

@@ -372,7 +372,12 @@ impl Engine {
         let Socket { local, remote, .. } = &event.socket;
         let is_missing = match event.change {
             _ if remote.ip.is_loopback() || flow::is_inbound_passthrough(remote.ip) => false,
-            SocketChange::ConnectFailed { .. } if self.index.note_failed_connect(remote.ip, event.at) => true,
+            // A refusal shows that the address is in use again.
+            SocketChange::ConnectFailed { error, .. }
+                if error != socket::ConnectError::Refused && self.index.note_failed_connect(remote.ip, event.at) =>
+            {
+                true
+            }
             SocketChange::Connected { .. } | SocketChange::ConnectFailed { .. } => {
                 self.index.need_destination(remote.ip, event.at)
             }

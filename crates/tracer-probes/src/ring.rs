@@ -95,7 +95,7 @@ pub(super) struct EventRing {
     events: AsyncFd<RingBuf<MapData>>,
     counters: PerCpuArray<MapData, u64>,
     logger: Option<EbpfLogger<&'static dyn Log>>,
-    decoder: Decoder,
+    decoder: Box<Decoder>,
     backlog: RingBacklog,
     /// Whether the timer `recheck` must be started again, with the delay `SETTLE`. This is true if `EventRing` got a
     /// wakeup, or took events from the ring, since the timer was last started.
@@ -133,7 +133,7 @@ impl EventRing {
             events,
             counters,
             logger,
-            decoder,
+            decoder: Box::new(decoder),
             backlog: RingBacklog::default(),
             needs_recheck: false,
             recheck: None,

@@ -12,7 +12,7 @@ pub fn hide_passwords(line: &str) -> Cow<'_, str> {
     }
     let mut hidden = String::with_capacity(line.len());
     for word in line.split_inclusive([' ', '"', '`']) {
-        let is_host = [r#""host":""#, "Host ", "authority "].iter().any(|start| hidden.ends_with(start));
+        let is_host = [r#""host":""#, "Host ", "host for ", "authority "].iter().any(|start| hidden.ends_with(start));
         match word.rsplit_once('@') {
             Some((user, host))
                 if is_host || user.contains(':') && !user.contains('/') && !host.starts_with("sha256:") =>

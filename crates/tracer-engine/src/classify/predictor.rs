@@ -144,6 +144,7 @@ impl RoutePredictor for FactsPredictor<'_> {
         if to.port == HBONE_PORT
             && self.index.count_misses() != misses
             && outcomes.iter().all(|outcome| outcome.reason == Reason::NoHealthyUpstream)
+            && self.may_serve(flow, to.ip)
         {
             return true;
         }
@@ -227,6 +228,14 @@ impl RoutePredictor for FactsPredictor<'_> {
 }
 
 impl FactsPredictor<'_> {
+    /// Returns whether the flow calls a Service, and the pod with this address is unknown or in its namespace.
+    fn may_serve(&self, flow: &FlowView<'_>, ip: IpAddr) -> bool {
+        let at = flow.root.started_at();
+        let called = flow.root.client.as_ref().map(|client| self.index.address_owner(client.socket.remote.ip, at));
+        let Some(AddressOwner::Service(service)) = called else { return false };
+        self.index.pod_at(ip, at).is_none_or(|pod| pod.key.namespace == service.key.namespace)
+    }
+
     /// Returns the capture rules of the pod with this address, if its mode is TPROXY.
     fn tproxy_rules(&self, ip: IpAddr, at: Ktime) -> Option<&CaptureRules> {
         let Enrolment::Sidecar(sidecar) = &*self.index.pod_at(ip, at)?.enrolment else { return None };

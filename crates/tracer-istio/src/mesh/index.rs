@@ -6,6 +6,7 @@
 //! To add a kind of object, extend [`Fact`](crate::mesh::facts::Fact) and correct the errors that the compiler then
 //! reports. Most of them are in `changes.rs`.
 
+mod cgroups;
 mod changes;
 mod doubts;
 mod endpoints;
@@ -44,13 +45,14 @@ use super::hosts::{ClusterDomain, HostMap};
 use super::registry::{RegistryPort, RegistryService, ServiceRegistry};
 use crate::net::{CgroupId, CgroupOwner, Ktime, Name, SocketOrigin, ZTUNNEL_MARK};
 use crate::{gateway_kind, plugin_policy};
+use cgroups::{CgroupTable, ProcessOwner};
 use endpoints::{EndpointSlices, ExternalWorkloads, FoundSlices};
 use gateways::GatewayTable;
 use interner::Interner;
 use maps::{NamespaceMap, ObjectMap};
 use network_policies::NetworkPolicies;
 use on_demand::KnownPart;
-use owners::{AddressTable, CgroupTable, ProcessOwner};
+use owners::AddressTable;
 use revisions::Revisions;
 use rustc_hash::FxHashMap as HashMap;
 use services::{PortServices, ServiceTable};

@@ -126,10 +126,8 @@ impl SearchResult {
         } else if record.is_folded() {
             record.folded_flows().filter(|flow| range.contains(flow.time)).count() as u64
         } else {
-            u64::from(
-                range.contains(record.time)
-                    || record.has_problem() && first <= range.until && record.time >= range.since,
-            )
+            let is_around = first < range.since && record.time > range.until && record.flow_count() > 2;
+            u64::from(range.contains(record.time) || record.has_problem() && (range.contains(first) || is_around))
         };
         if in_range == 0 {
             return;

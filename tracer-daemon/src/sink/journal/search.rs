@@ -328,7 +328,7 @@ fn time_of(line: &[u8]) -> &[u8] {
 fn add_cleaned(chunk: &mut Vec<u8>, line: &[u8]) {
     let text = line.trim_ascii_end();
     // Unlike `all`, `fold` has no early exit, so the compiler can check many bytes at once.
-    if text.iter().fold(true, |is_plain, byte| is_plain & matches!(byte, b' '..=b'~') & (*byte != b'@')) {
+    if text.iter().fold(true, |is_plain, byte| is_plain & matches!(byte, b' '..=b'?' | b'A'..=b'~')) {
         chunk.extend_from_slice(text);
     } else {
         let text = String::from_utf8_lossy(text);

@@ -146,7 +146,7 @@ fn skips_damaged_lines_and_removes_control_characters() {
     fs::write(predecessor(&path), [line(1), long, line(3)[..200].to_owned()].concat()).unwrap();
     let forged = line(5).replace("es-2", "\u{1b}[2J");
     fs::write(&path, [line(4), "\0\0garbage\n\n".to_owned(), forged, line(6)[..200].to_owned()].concat()).unwrap();
-    let (mut search, _) = open(&path, 64 << 20).1.search(Timestamp::MIN, &SearchTexts::default());
+    let (mut search, _) = open(&path, 64 << 20).1.search(Timestamp::MIN, &SearchTexts::default(), false);
     let found = String::from_utf8(search.next_chunk(usize::MAX)).unwrap();
     assert_eq!(found, [line(1), line(4), line(5).replace("es-2", " [2J")].concat());
 }

@@ -1,4 +1,4 @@
-//! The owners of addresses and cgroups.
+//! The owners of addresses.
 //!
 //! Addresses are reused. A connection belongs to the pod that had the address when the connection was opened. That pod
 //! may be deleted before the connection is classified, so a deleted pod stays as a tombstone for a while.
@@ -7,8 +7,7 @@ use super::maps::IpMap;
 use crate::mesh::facts::{Enrolment, Node, ObjectKey, Pod, PodUid, Workload};
 use crate::mesh::push::MAX_PUSH_DELAY;
 use crate::mesh::registry::{RegistryService, ServiceRegistry};
-use crate::net::CgroupOwner;
-use crate::net::{CgroupId, Ktime, Name};
+use crate::net::{Ktime, Name};
 use ipnet::IpNet;
 use rustc_hash::FxHashMap as HashMap;
 use smallvec::{SmallVec, smallvec};
@@ -544,80 +543,3 @@ impl AssignmentRef<'_> {
 }
 
 const _: () = assert!(size_of::<AddressHistory>() == 16);
-
-/// The owners of this node's cgroups.
-#[derive(Debug, Default)]
-pub(super) struct CgroupTable {
-    pods: HashMap<CgroupId, CgroupAssignment>,
-}
-
-/// The pod that a cgroup belongs to, as of `at`.
-#[derive(Debug)]
-struct CgroupAssignment {
-    at: Ktime,
-    /// `None` for a cgroup without a pod.
-    uid: Option<PodUid>,
-}
-
-/// The owner of the processes in a cgroup.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum ProcessOwner {
-    /// The pod with this uid.
-    Pod(PodUid),
-    /// The node itself: the cgroup belongs to no pod.
-    Node,
-    Unknown,
-}
-
-/// The largest number of cgroups in the table. The older half is evicted when `CgroupTable` reaches this size.
-///
-/// Eviction never removes the cgroup of a running pod. The module `tracer_probes::cgroups` reports all running pods
-/// again whenever it has seen 65,536 cgroups (its `MAX_KNOWN`). This table is twice as large, so the entries of running
-/// pods are renewed before they fall into the older half.
-const MAX_CGROUPS: usize = 2 * 65_536;
-
-impl CgroupTable {
-    pub(super) fn insert(&mut self, owner: &CgroupOwner) {
-        if self.pods.len() >= MAX_CGROUPS {
-            self.evict_older_half();
-        }
-        self.pods.insert(owner.cgroup, CgroupAssignment { at: owner.at, uid: owner.pod.as_deref().map(PodUid::from) });
-    }
-
-    pub(super) fn process_owner(&self, cgroup: CgroupId) -> ProcessOwner {
-        match self.pods.get(&cgroup) {
-            Some(CgroupAssignment { uid: Some(uid), .. }) => ProcessOwner::Pod(*uid),
-            Some(CgroupAssignment { uid: None, .. }) => ProcessOwner::Node,
-            None => ProcessOwner::Unknown,
-        }
-    }
-
-    /// Evicts the older half of the entries. Without eviction, the table would grow forever, because every new
-    /// container has a cgroup with a new id.
-    fn evict_older_half(&mut self) {
-        let mut times: Vec<Ktime> = self.pods.values().map(|assignment| assignment.at).collect();
-        let (_, median, _) = times.select_nth_unstable(MAX_CGROUPS / 2);
-        let median = *median;
-        self.pods.retain(|_, assignment| assignment.at >= median);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keeps_the_latest_cgroups_within_the_limit() {
-        let mut cgroups = CgroupTable::default();
-        for number in 0..3 * MAX_CGROUPS as u64 {
-            let owner = CgroupOwner { at: Ktime(number), cgroup: CgroupId(number), pod: Some("uid".into()) };
-            cgroups.insert(&owner);
-            assert!(cgroups.pods.len() <= MAX_CGROUPS);
-        }
-        let last = 3 * MAX_CGROUPS as u64 - 1;
-        let kept = (last - MAX_CGROUPS as u64 / 4..=last)
-            .all(|number| cgroups.process_owner(CgroupId(number)) != ProcessOwner::Unknown);
-        assert!(kept);
-        assert_eq!(cgroups.process_owner(CgroupId(0)), ProcessOwner::Unknown);
-    }
-}
