@@ -469,7 +469,8 @@ mod tests {
             let mut headers: Vec<(&str, &str)> = before.iter().map(|(key, value)| (&**key, &**value)).collect();
             headers.push((":authority", &name));
             let block = header_block(&headers);
-            prop_assert_eq!(parse_continuation(&frame(1, 4, 1, &block)), Payload::Http2 { authority: Some(name.as_str().into()) });
+            let kept = name.rsplit_once('@').map_or_else(|| name.clone(), |(_, host)| format!("hidden@{host}"));
+            prop_assert_eq!(parse_continuation(&frame(1, 4, 1, &block)), Payload::Http2 { authority: Some(kept.as_str().into()) });
             let huffman = {
                 let mut coded = Vec::new();
                 httlib_huffman::encode(name.as_bytes(), &mut coded).unwrap();
@@ -477,7 +478,7 @@ mod tests {
                 let length = if length < 127 { vec![0x80 | length as u8] } else { vec![0xff, (length - 127) as u8 | 0x80, ((length - 127) >> 7) as u8] };
                 [&[0x41], &*length, &*coded].concat()
             };
-            prop_assert_eq!(parse_continuation(&frame(1, 4, 1, &huffman)), Payload::Http2 { authority: Some(name.as_str().into()) });
+            prop_assert_eq!(parse_continuation(&frame(1, 4, 1, &huffman)), Payload::Http2 { authority: Some(kept.as_str().into()) });
         }
 
         #[test]
