@@ -59,7 +59,10 @@ pub(super) fn explain_at(case: &Case<'_>, head: HttpResponse) -> Option<Finding>
     });
     if head.status < 500 && writers.application && writers.marks != Marks::Own && !is_predicted {
         // Envoy's own UNIMPLEMENTED, for a call without a route, has no message. Known routes would predict it.
-        let is_of_app = head.body == Some(ResponseBody::Other) || !case.is_at_gateway && case.gateway.is_none();
+        let has_gateway = case.is_at_gateway
+            || case.gateway.is_some()
+            || case.outcomes.iter().any(|own| own.reason == Reason::ToGateway);
+        let is_of_app = head.body == Some(ResponseBody::Other) || !has_gateway;
         return is_server_error.then(|| if is_of_app { app_error(case, None) } else { Finding::default() });
     }
     let finding = match replies::find_by_phrase(head.status, head.body) {
