@@ -5,7 +5,7 @@ use super::case::{Case, has_sidecar};
 use super::clues::ClueKind;
 use super::finding::Finding;
 use super::sign::{Sign, Vantage};
-use crate::flow::{Side, SocketRole, SocketView};
+use crate::flow::{FlowView, Side, SocketRole, SocketView};
 use crate::record::LegKind;
 use crate::socket::{
     AnswerError, ClientHello, Direction, Payload, ResponseBody, SocketChange, SocketEvent, is_foreign_name,
@@ -36,6 +36,17 @@ pub(super) fn is_plaintext_answer<'p>(
         && matches!(first(), Some(Payload::ClientHello(hello)) if is_added(hello))
 }
 
+/// Returns whether only the client's proxy got the plaintext answer to the client's own ClientHello. If the server's reset
+/// follows at once, the proxy resets its client without that answer.
+pub(super) fn has_dropped_plaintext_answer(flow: &FlowView<'_>) -> bool {
+    let (Some(sent), Some(upstream)) = (flow.root.first_from_client(), flow.upstream.last()) else { return false };
+    let answer = upstream.first_from_server().map(|first| &first.payload);
+    matches!(&sent.payload, Payload::ClientHello(hello) if !hello.is_mesh())
+        && upstream.first_from_client().is_some_and(|forwarded| forwarded.payload == sent.payload)
+        && matches!(answer, Some(Payload::HttpResponse(_) | Payload::Http2Response { .. } | Payload::Other))
+        && !flow.root.has_server_payload()
+}
+
 /// Explains a plaintext answer to the client's ClientHello. Returns `None` if another record stands for it.
 pub(super) fn explain_plaintext_answer(case: &Case<'_>) -> Option<Finding> {
     let is_gateway = case.client.is_some_and(|pod| pod.is_gateway());
@@ -46,6 +57,10 @@ pub(super) fn explain_plaintext_answer(case: &Case<'_>) -> Option<Finding> {
         return None;
     }
     if let Some(outcome) = find_added_tls(case).filter(|_| !is_gateway) {
+        // If the client got only an end, the answer was to the proxy's own ClientHello, which can equal the client's.
+        if case.seen.ending.is_some() {
+            return explain_unanswered(case);
+        }
         return Some(name(case, outcome, Reason::TlsInTls, Component::Application));
     }
     let cause = (case.client.is_some() && !may_be_of_proxy).then_some(Cause::AppTls);

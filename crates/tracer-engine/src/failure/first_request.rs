@@ -4,6 +4,7 @@
 //! The classifier knows only the flow's own legs and the configuration. Where these leave the reason open, or show only
 //! that a connect failed, the rules for failures can name the reason.
 
+use super::added_tls::has_dropped_plaintext_answer;
 use super::case::{Case, Knowledge};
 use super::clues::ClueKind;
 use super::finding::Finding;
@@ -128,7 +129,7 @@ impl FailureTracker {
             gateways: &self.gateways,
         };
         let held = if self.first_requests.held.is_empty() { None } else { self.first_requests.held.remove(&id) };
-        let Some(held) = held else {
+        let Some(mut held) = held else {
             if let Some(seen) = failed_connect(flow, result, now) {
                 let payload = flow.root.first_from_client().map(|first| &first.payload);
                 let judgement = self.first_requests.judge(known, &seen, payload, behind_failed_connect, true);
@@ -136,6 +137,9 @@ impl FailureTracker {
             }
             return None;
         };
+        if matches!(held.0.sign, Sign::Cut { .. }) && has_dropped_plaintext_answer(flow) {
+            held.0.sign = Sign::NotTls;
+        }
         let (seen, payload) = &*held;
         let deadline = seen.noticed + PATIENCE;
         let judgement =

@@ -362,3 +362,50 @@ fn an_applications_own_tls_to_a_plaintext_port_is_named_on_either_node() {
         assert_eq!(name_of(&only_problem(&scene, pods)), Some((Reason::TlsToPlaintextPort, Some(Cause::AppTls))));
     }
 }
+
+#[test]
+fn own_tls_to_a_plaintext_port_is_named_if_the_sidecar_drops_the_answer() {
+    for (answer, expected) in
+        [(payloads::direct_response(400), Reason::TlsToPlaintextPort), (payloads::SERVER_HELLO, Reason::ServiceVipTcp)]
+    {
+        let mut scene = Scene::new();
+        let lab = &mut scene.lab;
+        lab.cluster =
+            lab.cluster.clone().vip("shop/old", "10.96.0.6", &[("old-0", "10.244.1.31")], &[("tcp", 81, 8080)]);
+        let mut app = lab.connect_captured(CLIENT, "10.96.0.6:81");
+        let mut upstream = lab.connect_upstream(CLIENT, "10.244.1.31:8080", PLAIN_SERVER);
+        lab.relay(&mut [&mut app, &mut upstream], Sender::Client, &payloads::tls("old"));
+        lab.wire.send(&mut upstream, Sender::Server, &answer);
+        lab.wire.reset(&upstream, Sender::Server);
+        lab.wire.reset(&app, Sender::Server);
+        end_after_hello(&mut scene);
+        for pods in [&[CLIENT][..], &[CLIENT, PLAIN_SERVER]] {
+            let verdict = flows(&scene.records(pods))[0].verdict.clone();
+            assert_eq!(verdict.reason, Some(expected));
+            assert_eq!(verdict.security == tracer_istio::verdict::Security::AppTls, answer == payloads::SERVER_HELLO);
+            assert_eq!(scene.failures(pods), []);
+        }
+    }
+}
+
+#[test]
+fn added_tls_keeps_its_cause_if_both_hellos_are_equal() {
+    let (mut scene, app, mut upstream) = call_with_added_tls(&[("tls", 81, 8080)], &payloads::tls("old"));
+    for event in &mut scene.lab.wire.events {
+        if let SocketChange::FirstBytes { payload, .. } = &mut event.change {
+            *payload = payloads::tls("old");
+        }
+    }
+    scene.lab.wire.send(&mut upstream, Sender::Server, &payloads::direct_response(400));
+    scene.lab.wire.reset(&app, Sender::Server);
+    end_after_hello(&mut scene);
+    let expected = (Reason::TlsToPlaintextPort, Some(Cause::DestinationRule));
+    assert_eq!(name_of(&only_problem(&scene, &[CLIENT])), Some(expected));
+}
+
+/// Makes the last event the close of a client that has sent only its ClientHello.
+fn end_after_hello(scene: &mut Scene) {
+    let last = scene.lab.wire.events.last_mut().map(|event| &mut event.change);
+    let Some(SocketChange::Closed(close)) = last else { panic!("no close") };
+    close.dialogue = Some(Dialogue { protocol: Protocol::Tls, turns: 1, first_received: 0, ..UNANSWERED });
+}
