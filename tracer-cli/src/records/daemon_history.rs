@@ -145,8 +145,8 @@ pub(super) fn check_state(status: &Status, since: Timestamp) -> Vec<(bool, Gap)>
     if status.untracked_sockets > 0 {
         let text = "sockets were not tracked since the daemon started, because the socket table was full";
         let last = status.last_untracked.map(|time| format!(", last at {time:.0}")).unwrap_or_default();
-        let bears = status.last_untracked.is_none_or(|time| time >= since);
-        add(bears, GapKind::SocketsUntracked, format!("{} {text}{last}", status.untracked_sockets));
+        // A request can hang on such a socket long after its last packet.
+        add(true, GapKind::SocketsUntracked, format!("{} {text}{last}", status.untracked_sockets));
     }
     found.extend(status.facts.iter().flat_map(check_facts));
     found

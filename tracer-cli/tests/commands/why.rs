@@ -592,15 +592,14 @@ fn the_state_of_a_daemon_is_a_gap_only_if_it_can_hide_a_failure_in_the_range() {
         ("hooks", skipped(json!(time(0))), "clear"),
         ("hooks", skipped(json!(time(2))), "incomplete"),
         ("hooks", skipped(Value::Null), "incomplete"),
-        ("last_untracked", json!(time(2)), "incomplete"),
-        ("last_untracked", Value::Null, "incomplete"),
+        ("untracked_sockets", json!(4), "incomplete"),
         ("facts", withheld("ProxyConfig"), "clear"),
         ("facts", withheld("Pod"), "incomplete"),
     ] {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("flows.sock");
         let mut status = status();
-        (status["untracked_sockets"], status["last_untracked"]) = (json!(4), json!(time(0)));
+        status["last_untracked"] = json!(time(0));
         status[key] = value;
         let server = serve(&path, vec![join_lines(&[status.to_string(), record(&ROUTED), lost(9, 0, 0)])]);
         let args = ["shop/web-0", "-o", "json", "--since", "2026-11-23T10:00:01Z", "--socket", path.to_str().unwrap()];
