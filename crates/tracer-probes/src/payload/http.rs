@@ -59,9 +59,11 @@ fn authority_of_target(target: &str) -> Option<&str> {
 /// head is cut off before the header, or the header has no value.
 fn host_header(headers: &[Header<'_>], is_complete: bool) -> Option<Name> {
     let hosts = headers.iter().filter(|header| header.name.eq_ignore_ascii_case("host"));
-    let values: Vec<_> = hosts.map(|header| String::from_utf8_lossy(header.value)).collect();
-    match values[..] {
+    // Each value is cleaned before it is joined, so that no copy has a password.
+    let values: Vec<_> = hosts.map(|header| tracer_text::host(&String::from_utf8_lossy(header.value))).collect();
+    match &values[..] {
         [] => is_complete.then(Name::new),
+        [only] => (!only.is_empty()).then(|| only.clone()),
         _ => Some(tracer_text::host(&values.join(","))).filter(|host| !host.is_empty()),
     }
 }
