@@ -369,6 +369,7 @@ mod tests {
             ("grpc: received message larger than max (5242885 vs. 4194304)", 500),
             ("gRPC message exceeds maximum size 4194304: 5242885", 500),
             ("quota exceeded", 400),
+            ("rate larger than maximum of your plan", 400),
         ] {
             let start = b"\x88\x40\x0bgrpc-status\x018\x40\x0cgrpc-message";
             let block = [start, &[message.len() as u8][..], message.as_bytes()].concat();

@@ -20,7 +20,7 @@ pub(super) fn classify_body(bytes: &[u8]) -> ResponseBody {
 /// Returns whether a `grpc-message` is that of a library's limit for the size of messages. The second text is grpc-java's.
 pub(super) fn is_size_limit(message: &[u8]) -> bool {
     let start = &message[..message.len().min(100)];
-    let texts: [&[u8]; 2] = [b" larger than max", b"message exceeds maximum size"];
+    let texts: [&[u8]; 2] = [b" larger than max (", b"message exceeds maximum size"];
     texts.iter().any(|text| start.windows(text.len()).any(|part| part == *text))
 }
 
