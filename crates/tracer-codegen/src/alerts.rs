@@ -81,8 +81,8 @@ pub(crate) fn alert_rules() -> impl Iterator<Item = AlertRule> {
         ),
         AlertRule::warning(
             "MeshTracerOverBudget",
-            "a workload opens or accepts more connections than its budget, so the metrics of flows are too low for it",
-            "sum by (workload, workload_namespace) (rate(meshtracer_shed_sockets_total[5m])) > 0",
+            "a workload has more connections or HTTP/2 answers than its budget, so its metrics can be too low",
+            "sum by (workload, workload_namespace) (rate(meshtracer_shed_sockets_total[5m]) or rate(meshtracer_shed_failures_total{kind=\"unread\"}[5m])) > 0",
             templates::name_workload(),
         )
         .into_info(),

@@ -201,7 +201,7 @@ spec:
           docs/reasons.md#alerts
     - alert: MeshTracerOverBudget
       expr: >-
-        sum by (workload, workload_namespace) (rate(meshtracer_shed_sockets_total[5m])) > 0
+        sum by (workload, workload_namespace) (rate(meshtracer_shed_sockets_total[5m]) or rate(meshtracer_shed_failures_total{kind="unread"}[5m])) > 0
       for: 15m
       labels:
         severity: info
@@ -209,7 +209,7 @@ spec:
         summary: >-
           {{ "{{" }} $name := "" }}{{ "{{" }} range args (print $labels.workload_namespace "/" $labels.workload) }}{{ "{{" }} if and (not $name) (match "^[a-z0-9][a-z0-9-]*/[a-z0-9][a-z0-9.-]*$" .) (not (match "^(unknown/unknown|other/other)$" .)) }}{{ "{{" }} $name = . }}{{ "{{" }} end }}{{ "{{" }} end }}{{ "{{" }} or $name "an unnamed workload" }}
         description: >-
-          A workload opens or accepts more connections than its budget, so the metrics of flows are too low for it.
+          A workload has more connections or HTTP/2 answers than its budget, so its metrics can be too low.
         runbook: >-
           docs/reasons.md#alerts
     - alert: MeshTracerFactsMissing

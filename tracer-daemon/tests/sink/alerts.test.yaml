@@ -157,7 +157,7 @@ tests:
     - exp_labels: {severity: info, workload: web, workload_namespace: shop}
       exp_annotations:
         summary: shop/web
-        description: "A workload opens or accepts more connections than its budget, so the metrics of flows are too low for it."
+        description: "A workload has more connections or HTTP/2 answers than its budget, so its metrics can be too low."
         runbook: "docs/reasons.md#alerts"
   - alertname: MeshTracerFactsMissing
     eval_time: 20m
