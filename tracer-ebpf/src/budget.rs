@@ -73,7 +73,7 @@ pub fn is_ring_tight() -> bool {
 }
 
 #[inline(always)]
-fn find(socket: &SocketInfo) -> Option<&'static mut Budget> {
+pub fn find(socket: &SocketInfo) -> Option<&'static mut Budget> {
     let key = OwnerKey { cgroup: socket.cgroup, netns: socket.netns, padding: 0 };
     // SAFETY: an entry of a map.
     unsafe {
@@ -114,7 +114,7 @@ fn mark(budget: &mut Budget, socket: &SocketInfo, at: u64) {
 }
 
 #[inline(always)]
-fn add(budget: &mut Budget, count: usize) {
+pub fn add(budget: &mut Budget, count: usize) {
     // SAFETY: an aligned word of a map.
     unsafe { ring::atomic_add(&raw mut budget.counts[count % shed::COUNT], 1) };
     ring::increment(counter::SHED);

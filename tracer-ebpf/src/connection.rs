@@ -20,13 +20,14 @@ use tracer_common::{
     AcceptBody, ConnectBody, Event, FirstBytesBody, MAX_FIRST_BYTES, connect_flags, counter, direction, kind,
 };
 
-use crate::budget;
 use crate::kernel_structs::tcp_state::{CLOSE, ESTABLISHED, FIN_WAIT1, SYN_RECV, SYN_SENT};
 use crate::kernel_structs::{Sock, TcpSock};
 use crate::live_sockets::{self, Entry, HTTP2_PREFACE_READ, NewSocket, PAYLOAD_DONE, TrackedSocket};
 use crate::packet::{FirstBytesRecord, TcpSegment, starts_http2};
 use crate::ring::{self, EventContext, SharedWord};
 use crate::scope::{self, syn};
+use crate::untracked::{self, note_untracked};
+use crate::{budget, older};
 
 /// The jiffy in which the probes first handled a state change, or last had no room for a socket. Each socket from a later
 /// jiffy has an entry, unless the kernel skipped the program.
@@ -145,13 +146,16 @@ pub fn adopt_open(cookie: u64, sk: Sock, sending: u32) {
     if !is_in_scope {
         return live_sockets::skip(cookie);
     }
-    let Some(socket) = new.insert(cookie) else { return ring::increment(counter::UNTRACKED_SEGMENTS) };
+    let Some(socket) = new.insert(cookie) else {
+        note_untracked(&raw mut new.info, untracked::USED);
+        return;
+    };
     let at = ring::now();
     if !is_fresh_child(tcp, sending) {
         budget::charge_connection(socket, at);
-        if socket.is_quiet == 0 {
-            EventContext { at, cookie, socket: &socket.info }.emit_open();
-        }
+        socket.dialogue.client = older::find_client(socket.address);
+        older::report_older(socket);
+        note_untracked(&raw mut socket.info, untracked::LEFT);
         return;
     }
     let (client_isn, server_isn) = (tcp.rcv_nxt().wrapping_sub(1), tcp.snd_una().wrapping_sub(1));

@@ -11,7 +11,7 @@ use crate::answers::{Payload, ticks_since, to_ticks};
 use crate::live_sockets::{TrackedSocket, argument};
 use crate::packet::{PayloadSpan, TcpSegment, read_words, starts_http2};
 use crate::ring::{self, SharedWord};
-use crate::{http1, http2, late_http2, waits};
+use crate::{http1, http2, late_http2, older, waits};
 
 /// The largest distance of `turn_start` from the latest segment, so that sequence numbers can be compared with it. It is
 /// TCP's largest window, so a process has read all that is further back.
@@ -49,11 +49,16 @@ pub fn follow_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: 
     }
     let new_bytes = if is_first { segment.length } else { end.wrapping_sub(expected) };
     let Some(begins_turn) = note_payload(socket, segment.payload(), direction, (new_bytes, is_first)) else { return };
-    if begins_turn && socket.dialogue.protocol == protocol::UNKNOWN && socket.dialogue.has_answered == 0 {
-        detect_protocol(ctx, socket, segment, direction);
-    }
     if socket.dialogue.protocol == protocol::UNKNOWN {
-        late_http2::detect_late_http2(ctx.skb.skb, socket, segment.sequence, segment.offset, segment.length);
+        if begins_turn && socket.dialogue.has_answered == 0 {
+            detect_protocol(ctx, socket, segment, direction);
+        }
+        if socket.dialogue.protocol == protocol::UNKNOWN {
+            late_http2::detect_late_http2(ctx.skb.skb, socket, segment.sequence, segment.offset, segment.length);
+        }
+        if socket.opened == 0 && socket.dialogue.protocol != protocol::UNKNOWN {
+            older::report_older(socket);
+        }
     }
     if socket.dialogue.protocol >= protocol::HTTP1 {
         let is_in_order = is_first || segment.sequence == expected;
@@ -213,6 +218,14 @@ fn detect_protocol(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: Tcp
         // The request arrived before the socket existed (trap 18).
         _ if is_from_start && first as u32 == u32::from_le_bytes(*b"HTTP") => protocol::HTTP1,
         _ if is_from_start => protocol::OPAQUE,
+        // The error's request is older than the probes.
+        [b'H', b'T', b'T', b'P', b'/', ..]
+            if (second >> 8) as u8 >= b'4' && socket.dialogue.client == 2 - direction as u8 =>
+        {
+            let dialogue = &mut socket.dialogue;
+            (dialogue.protocol, dialogue.has_answered, dialogue.requests) = (protocol::HTTP1, 1, 1);
+            return;
+        }
         _ => return,
     };
     socket.dialogue.protocol = found;

@@ -14,7 +14,7 @@ use aya_ebpf::macros::cgroup_skb;
 use aya_ebpf::programs::SkBuffContext;
 use tracer_common::dialogue::protocol;
 use tracer_common::direction::{self, CONTINUED};
-use tracer_common::{FirstBytesBody, MAX_FIRST_BYTES, counter, kind, tcp_flags};
+use tracer_common::{FirstBytesBody, MAX_FIRST_BYTES, kind, tcp_flags};
 
 use crate::connection::{self, EarlyPayload, TriggerPacket};
 use crate::kernel_structs::Sock;
@@ -22,7 +22,7 @@ use crate::kernel_structs::tcp_state::{CLOSE, ESTABLISHED, FIN_WAIT1, LISTEN};
 use crate::live_sockets::{self, HTTP2_PREFACE_READ, PAYLOAD_DONE, TrackedSocket};
 use crate::packet::{FirstBytesRecord, TcpSegment, packet_socket, read_words, socket_state, starts_http2};
 use crate::ring::{self, EventContext};
-use crate::{dialogue, dns, drops, is_idle, scope};
+use crate::{dialogue, dns, drops, is_idle, older, scope};
 
 const PASS: i32 = 1;
 
@@ -123,7 +123,8 @@ fn note_sent(ctx: &SkBuffContext, segment: TcpSegment) {
         }
     }
     let cookie = packet_cookie(ctx);
-    let Some(socket) = live_sockets::find(cookie).or_else(|| find_other(ctx, cookie, segment.length)) else { return };
+    let other = || find_other(ctx, cookie, segment, segment.length);
+    let Some(socket) = live_sockets::find(cookie).or_else(other) else { return };
     if socket.is_opening() && (segment.length != 0 || segment.flags & tcp_flags::FIN == 0) {
         let packet = match segment.length {
             0 => TriggerPacket::SentWithoutPayload,
@@ -153,7 +154,7 @@ fn note_received(ctx: &SkBuffContext, segment: TcpSegment) {
         note_reset(ctx, state, direction::RECEIVED);
     } else if segment.length != 0 || state == ESTABLISHED {
         let cookie = packet_cookie(ctx);
-        if let Some(socket) = live_sockets::find(cookie).or_else(|| find_other(ctx, cookie, 0)) {
+        if let Some(socket) = live_sockets::find(cookie).or_else(|| find_other(ctx, cookie, segment, 0)) {
             if socket.is_opening() && segment.length != 0 {
                 recover_connect(ctx, socket, TriggerPacket::Received);
             }
@@ -185,8 +186,6 @@ fn note_reset(ctx: &SkBuffContext, state: i32, direction: u32) {
     if let Some(socket) = live_sockets::find(cookie) {
         *if direction == direction::SENT { &mut socket.reset_sent } else { &mut socket.reset_received } = 1;
         socket.closed_at = ring::now();
-    } else if state == ESTABLISHED && !live_sockets::is_skipped(cookie) {
-        ring::increment(counter::UNTRACKED_SEGMENTS);
     }
 }
 
@@ -202,10 +201,18 @@ fn follow(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: TcpSegment, 
     }
 }
 
-/// Looks for a socket that has no entry under its cookie. The probes start to track it if its accept was missed, or if it
-/// is `sending` payload, for which it holds its lock.
+/// Looks for a socket that has no entry under its cookie. The probes start to track it if its accept was missed, or if the
+/// segment has payload or a FIN. `sending` is the length of a sent segment.
+///
+/// A received segment comes without the socket's lock, so it can race with the close. The scan for closed sockets then removes
+/// the entry.
 #[inline(always)]
-fn find_other(ctx: &SkBuffContext, cookie: u64, sending: u32) -> Option<&'static mut TrackedSocket> {
+fn find_other(
+    ctx: &SkBuffContext,
+    cookie: u64,
+    segment: TcpSegment,
+    sending: u32,
+) -> Option<&'static mut TrackedSocket> {
     if live_sockets::is_skipped(cookie) {
         return None;
     }
@@ -213,10 +220,10 @@ fn find_other(ctx: &SkBuffContext, cookie: u64, sending: u32) -> Option<&'static
     let older = live_sockets::find_older(sk.address());
     if older.is_some() {
         return older;
-    } else if sending == 0 && !connection::is_fresh_child(sk.into_tcp(), 0) {
-        if i32::from(sk.state()) == ESTABLISHED {
-            ring::increment(counter::UNTRACKED_SEGMENTS);
-        }
+    } else if segment.length == 0
+        && segment.flags & tcp_flags::FIN == 0
+        && !connection::is_fresh_child(sk.into_tcp(), 0)
+    {
         return None;
     }
     connection::adopt_open(cookie, sk, sending);
@@ -242,16 +249,21 @@ fn tcp_socket(ctx: &SkBuffContext) -> Option<Sock> {
 }
 
 /// Reports the payload of a packet if it is the first payload in this direction, or may contain the first HEADERS frame
-/// of HTTP/2. For all later packets, the function returns after one comparison.
+/// of HTTP/2. On an older socket, the next HTTP/1 request takes its place. For all later packets, the function returns after one comparison.
 #[inline(always)]
 fn report_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: TcpSegment, direction: u32) {
     let index = (direction & 1) as usize;
     let state = socket.payload_state[index];
-    if state == PAYLOAD_DONE || socket.opened == 0 {
+    if state == PAYLOAD_DONE {
         return;
     }
-    // Skip TCP keep-alives, and segments that are repeated or out of order.
-    if segment.sequence != socket.next_sequence[index] {
+    let is_wanted = if socket.opened == 0 {
+        older::is_request(ctx, socket, segment, direction)
+    } else {
+        // Skip TCP keep-alives, and segments that are repeated or out of order.
+        segment.sequence == socket.next_sequence[index]
+    };
+    if !is_wanted {
         return;
     }
     socket.payload_state[index] = match state {

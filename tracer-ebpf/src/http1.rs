@@ -6,7 +6,7 @@
 use tracer_common::dialogue::answer_part::{
     BODY, CHUNK, CHUNK_EXTENSION, CHUNK_SIZE, LENGTH, LINE_REST, LINE_START, NONE, STATUS,
 };
-use tracer_common::dialogue::{AnswerBody, protocol};
+use tracer_common::dialogue::{AnswerBody, UNKNOWN_TICKS, protocol};
 
 use crate::answers::{DONE, MORE, Payload, Step, open_requests, ticks_since};
 use crate::http1_head::{self, is_content_length, is_transfer_encoding, parse_status, spread};
@@ -219,6 +219,7 @@ fn read_status_line(payload: &mut Payload<'_>, at: u32) -> u8 {
     if status < 400 {
         waits::note_answer(payload.socket, waited);
     } else if payload.emits_answers() {
+        let waited = if payload.socket.reader.asked_at == 0 { UNKNOWN_TICKS } else { waited };
         let (body, length) = (AnswerBody { status, ..payload.describe(waited) }, payload.segment.length - at);
         payload.emit(&body, at, length);
     }

@@ -437,6 +437,13 @@ pub fn read_progress(address: u64) -> Option<(u32, u32)> {
     Some((read_at_address(address, &TCP_SOCK__RCV_NXT)?, read_at_address(address, &TCP_SOCK__COPIED_SEQ)?))
 }
 
+/// Returns the bytes that the TCP socket at `address` has sent and received.
+#[inline(always)]
+pub fn read_bytes_at(address: u64) -> [u64; 2] {
+    let sent = read_at_address(address, &TCP_SOCK__BYTES_SENT).unwrap_or(0);
+    [sent, read_at_address(address, &TCP_SOCK__BYTES_RECEIVED).unwrap_or(0)]
+}
+
 /// Returns the network namespace of the socket at `address`. A program on a cgroup gets no typed pointer to a UDP socket.
 #[inline(always)]
 pub fn read_netns_at(address: u64) -> u32 {

@@ -45,11 +45,13 @@ mod http2;
 mod kernel_structs;
 mod late_http2;
 mod live_sockets;
+mod older;
 mod packet;
 mod ring;
 mod scope;
 mod socket_scan;
 mod tracepoints;
+mod untracked;
 mod waits;
 
 use aya_ebpf::Global;

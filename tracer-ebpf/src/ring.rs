@@ -52,7 +52,7 @@ impl EventContext<'_> {
     #[inline(always)]
     pub fn emit_open(&self) {
         const ESTABLISHED: u32 = 1;
-        self.emit(kind::OPEN, OpenBody { state: ESTABLISHED, padding: 0 });
+        self.emit(kind::OPEN, OpenBody { state: ESTABLISHED, client: 0, protocol: 0, has_payload: [0; 2] });
     }
 
     /// Reserves room for an event of type `R` in the ring, lets `fill` write the event, and submits it. If the ring is

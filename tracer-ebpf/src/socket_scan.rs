@@ -8,13 +8,14 @@ use core::ptr::read_volatile;
 use aya_ebpf::helpers::generated::{bpf_for_each_map_elem, bpf_seq_write, bpf_sock_from_file};
 use aya_ebpf::macros::raw_tracepoint;
 use aya_ebpf::programs::RawTracePointContext;
+use tracer_common::dialogue::protocol;
 use tracer_common::{ASSIGNED_COOKIE, Event, OpenBody, counter, kind};
 
 use crate::kernel_structs::tcp_state::{CLOSE, LISTEN, SYN_RECV, SYN_SENT};
 use crate::kernel_structs::{Sock, is_socket_alive, is_socket_alive_by_ports};
 use crate::live_sockets::{self, NewSocket, TrackedSocket, argument};
 use crate::ring::{self, EventContext};
-use crate::{budget, closing, is_idle};
+use crate::{budget, closing, is_idle, older};
 
 /// `struct bpf_iter_meta`, which is part of the kernel's ABI.
 #[repr(C)]
@@ -84,13 +85,12 @@ fn report_open_socket(meta: *const IteratorMeta, sk: Sock) {
     // socket must not be passed to a helper (trap 22). So if the socket has no cookie yet, the probes assign their own.
     let cookie = if existing_cookie == 0 { live_sockets::assign_cookie() } else { existing_cookie };
     let context = EventContext { at: ring::now(), cookie, socket: &socket.info };
-    if !write_to_iterator(meta, &context, OpenBody { state: state as u32, padding: 0 }) || state == LISTEN {
+    let body = older::describe(socket.address, state, older::find_client(socket.address), protocol::UNKNOWN);
+    if !write_to_iterator(meta, &context, body) || state == LISTEN {
         return;
     }
-    if existing_cookie == 0 {
-        socket.insert_older(cookie);
-    } else {
-        socket.insert(existing_cookie);
+    if let Some(entry) = if existing_cookie == 0 { socket.insert_older(cookie) } else { socket.insert(cookie) } {
+        entry.dialogue.client = body.client;
     }
 }
 

@@ -14,6 +14,7 @@ use crate::kernel_structs::tcp_state::{CLOSE, ESTABLISHED, LISTEN, SYN_RECV, SYN
 use crate::kernel_structs::{Sock, TcpSock};
 use crate::live_sockets::{self, Entry, NewSocket, Stall, TrackedSocket};
 use crate::ring::{self, EventContext};
+use crate::untracked::{self, note_untracked};
 use crate::{budget, closing, connection, is_idle, scope};
 
 /// Runs for every state change of a TCP socket. This program reports that connections open, fail or close.
@@ -84,6 +85,10 @@ impl StateChange {
         } else {
             let mut place = MaybeUninit::uninit();
             let (new, true) = NewSocket::read(&mut place, sk, tcp.local_port()) else { return };
+            // An untracked socket got its cookie at its start. An older one that was idle has none.
+            if matches!(self, Self::Closed { from } if from != SYN_SENT) && sk.existing_cookie() != 0 {
+                note_untracked(&raw mut new.info, untracked::LEFT);
+            }
             let (cookie, is_closed) = (live_sockets::cookie_of(sk), matches!(self, Self::Closed { .. }));
             let inserted = if is_closed { None } else { new.insert(cookie) };
             let entry = if inserted.is_some() { Entry::New } else { Entry::Spare };
@@ -94,6 +99,9 @@ impl StateChange {
         if entry == Entry::Spare && matches!(self, Self::Connecting | Self::Accepted) {
             live_sockets::count_untracked(ctx);
             connection::note_start(true);
+        }
+        if entry == Entry::Spare && matches!(self, Self::Connected | Self::Accepted) {
+            note_untracked(&raw mut socket.info, untracked::OPENED);
         }
         match self {
             Self::Connecting if entry == Entry::Spare => {}

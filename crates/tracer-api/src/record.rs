@@ -89,7 +89,7 @@ pub struct Record {
     /// these bytes on the way.
     #[serde(default)]
     pub first_bytes: Option<SentPayload>,
-    /// `app`, `probe` (the kubelet), `scrape` (metrics) or `control-plane` (a proxy to istiod, mesh-tracer to the API
+    /// `app`, `probe` (the kubelet, or a check that only opens a port), `scrape` (metrics) or `control-plane` (a proxy to istiod, mesh-tracer to the API
     /// server).
     pub traffic: Code,
     /// Whether it is unclear which of the proxy's connections belong to this flow.

@@ -142,7 +142,7 @@ pub struct Status {
     pub behind_seconds: Option<u64>,
     /// Sockets that the probes do not track, because the socket maps were full.
     pub untracked_sockets: u64,
-    /// When the daemon last noticed activity that may be of such a socket. Absent in the status of an older daemon.
+    /// When the daemon last noticed that `untracked_sockets` had grown. Absent in the status of an older daemon.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_untracked: Option<Timestamp>,
     /// Socket events that were reported late: the kernel skipped the probe that normally reports them, and another

@@ -27,6 +27,8 @@ pub struct Budget {
     pub marked_at: u64,
     /// The totals, by [`shed`].
     pub counts: [u64; shed::COUNT],
+    /// The open sockets without an entry. It changes atomically, and a race can take it below 0.
+    pub untracked: u64,
     /// The local address of the container's first socket.
     pub address: [u8; 16],
     /// By a hash of a remote address and the second: the rest of that hash, and the sampled failures in the lowest byte.
@@ -50,8 +52,10 @@ pub mod shed {
     pub const UNREAD: usize = 5;
     /// Failures to an address that may have no sample. They are also in one of the other counts.
     pub const HIDDEN: usize = 6;
+    /// Openings, segments and ends of sockets without an entry.
+    pub const UNTRACKED: usize = 7;
     /// A power of two, because the verifier of Linux 6.1 accepts an index only after a mask.
     pub const COUNT: usize = 8;
 }
 
-const _: () = assert!(size_of::<OwnerKey>() == 16 && size_of::<Budget>() == 368);
+const _: () = assert!(size_of::<OwnerKey>() == 16 && size_of::<Budget>() == 376);

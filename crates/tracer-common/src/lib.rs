@@ -137,7 +137,11 @@ pub struct DropBody {
 pub struct OpenBody {
     /// TCP state as in `include/net/tcp_states.h`, possibly [`TCP_LISTEN`].
     pub state: u32,
-    pub padding: u32,
+    /// This field and the next are as in [`dialogue::Dialogue`].
+    pub client: u8,
+    pub protocol: u8,
+    /// For each direction, 1 if the socket has had payload. Only a socket that opened without an entry reports this.
+    pub has_payload: [u8; 2],
 }
 
 /// `TCP_LISTEN` of `include/net/tcp_states.h`.
@@ -298,9 +302,7 @@ pub mod counter {
     pub const RATE_LIMITED: u32 = RECOVERED + 1;
     /// Changes whenever a count of a budget does.
     pub const SHED: u32 = RATE_LIMITED + 1;
-    /// Segments of open sockets without an entry: there is still no room, or the socket has not sent payload since.
-    pub const UNTRACKED_SEGMENTS: u32 = SHED + 1;
-    pub const COUNT: u32 = UNTRACKED_SEGMENTS + 1;
+    pub const COUNT: u32 = SHED + 1;
 }
 
 /// Bit that is set in a socket cookie if the probes assigned the cookie themselves. They assign cookies to sockets that

@@ -7,6 +7,7 @@ mod end_component;
 mod gateway;
 mod init_container;
 mod late_facts;
+mod older;
 mod partial_view;
 mod predictor;
 mod report;
@@ -14,6 +15,7 @@ mod responder;
 mod rule_out;
 mod silence;
 mod success;
+mod traffic;
 mod translation;
 mod tunnelled;
 mod unpushed_mtls;
@@ -22,7 +24,8 @@ pub(crate) use calls::{client_bytes, to_accepting_pod};
 pub(crate) use gateway::{find_accepting_gateway, find_called_gateway, find_gateway};
 pub use predictor::FactsPredictor;
 pub use report::Classification;
-pub(crate) use report::{connect_outcome, find_assumption, traffic_of_connection, unmatched_syn_record};
+pub(crate) use report::{connect_outcome, find_assumption, unmatched_syn_record};
+pub(crate) use traffic::traffic_of_connection;
 pub(crate) use unpushed_mtls::{describe_unpushed, find_headless_mtls, find_plaintext_cause};
 
 use crate::evidence::{CollectContext, Evidence, EvidenceList, awaits_http_answer, collect};
@@ -31,8 +34,10 @@ use crate::flow::{
     is_nodes_own_client,
 };
 use crate::record::Reporter;
+use crate::socket::Protocol;
 use calls::Calls;
 use candidates::{CandidateOutcome, Candidates, Deviation, DeviationHints};
+use older::LastingConnection;
 use predictor::OutcomeCache;
 use smallvec::SmallVec;
 use std::net::IpAddr;
@@ -290,7 +295,20 @@ impl Classifier {
         let has_unknown_endpoint =
             unanswered.is_some_and(|socket| late_facts::has_unknown_endpoint(index, &socket.socket, as_of));
         let translation = self.translations.find(index, flow, &evidence, as_of);
-        FlowAnalysis { index, flow, reporter, evidence, hints, calls, outcomes, has_unknown_endpoint, translation }
+        let settled = self.config.attached + self.config.verdict_deadline;
+        let lasting = LastingConnection::find(index, flow, settled, now).filter(|_| first_bytes);
+        FlowAnalysis {
+            index,
+            flow,
+            reporter,
+            evidence,
+            hints,
+            calls,
+            outcomes,
+            has_unknown_endpoint,
+            translation,
+            lasting,
+        }
     }
 }
 
@@ -308,6 +326,7 @@ pub struct FlowAnalysis<'a, 'v> {
     /// payload.
     has_unknown_endpoint: bool,
     translation: Option<Translation>,
+    lasting: Option<LastingConnection>,
 }
 
 impl FlowAnalysis<'_, '_> {
@@ -326,6 +345,9 @@ impl FlowAnalysis<'_, '_> {
                     remaining.push(candidate);
                 }
             }
+        }
+        if let Some(lasting) = &self.lasting {
+            lasting.narrow(&mut remaining);
         }
         remaining
     }
@@ -358,6 +380,14 @@ impl FlowAnalysis<'_, '_> {
         if let Some(translation) = &self.translation {
             verdict = translation.correct(verdict);
         }
+        if let [first, others @ ..] = &verdict.candidates[..]
+            && verdict.reason.is_none()
+            && !others.is_empty()
+            && !self.has_unknown_endpoint
+            && others.iter().all(|other| other.reason.class() == first.reason.class())
+        {
+            verdict.class = first.reason.class();
+        }
         require_known_endpoints(verdict, self.has_unknown_endpoint)
     }
 
@@ -380,6 +410,7 @@ impl FlowAnalysis<'_, '_> {
         let mut classification =
             Box::new(Classification::new(self.index, verdict, self.reporter, self.flow, &self.evidence, remaining));
         classification.evidence.extend(translated);
+        classification.evidence.extend(self.lasting.as_ref().map(|lasting| lasting.describe(remaining)));
         if classification.is_contradiction() {
             let mut caveats =
                 self.outcomes.iter().flat_map(|outcomes| outcomes.iter()).flat_map(|outcome| &outcome.caveats);
@@ -437,6 +468,12 @@ fn reporter(index: &Index, flow: &FlowView<'_>, attached: Ktime) -> Option<Repor
             SocketRole::Inbound if server.socket.local.port == HBONE_PORT => None,
             SocketRole::Accepted if server.socket.local.port == HBONE_PORT && is_in_waypoint(index, server) => None,
             SocketRole::Inbound if !may_be_older(server) => Some(Reporter::Destination),
+            // No other socket shows what the sidecar answers to such a client.
+            SocketRole::Inbound
+                if older::find_protocol(flow).is_some_and(Protocol::is_http) && is_from_outside(index, server) =>
+            {
+                Some(Reporter::Destination)
+            }
             SocketRole::Accepted
                 if (may_be_older(server) || flow.may_lack_sockets()) && is_behind_ztunnel(index, server) =>
             {
@@ -464,6 +501,13 @@ fn is_tunnel_of_waypoint(index: &Index, client: &LegSocket) -> bool {
         && (client.established_at.is_some() || client.adopted)
         && is_in_waypoint(index, client)
         && may_be_in_mesh()
+}
+
+fn is_from_outside(index: &Index, accepted: &LegSocket) -> bool {
+    matches!(
+        index.address_owner(accepted.socket.remote.ip, accepted.started_at),
+        AddressOwner::External | AddressOwner::Node(_)
+    )
 }
 
 fn is_in_waypoint(index: &Index, socket: &LegSocket) -> bool {

@@ -358,7 +358,7 @@ impl FlowTable {
             | SocketChange::Waited(_)
             | SocketChange::Stalled(_)
             | SocketChange::Closed(_)
-            | SocketChange::Found => {
+            | SocketChange::Found(_) => {
                 let side = role::side_of_adopted(&socket, &event.change, proxy.as_ref());
                 (side.or_else(|| self.side_by_listeners(&socket))?, event.at, true)
             }
@@ -423,9 +423,6 @@ impl FlowTable {
         self.schedule(key, event.at + self.first_delay(key, side));
         if adopted {
             self.join_sockets(key, side, None, predictor);
-        }
-        if event.change == SocketChange::Found {
-            return None;
         }
         // If the table already had the connection's other socket, `join_sockets` has moved the new socket to the
         // existing leg.

@@ -300,7 +300,7 @@ pub enum SeenFrom {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Traffic {
     App,
-    /// Probes of the kubelet, and health checks on port 15021.
+    /// Probes of the kubelet, health checks on port 15021, and checks that only open a port.
     Probe,
     /// Metrics: port 15090, merged metrics on port 15020, or those of this tracer.
     Scrape,

@@ -46,7 +46,7 @@ impl NetnsAddresses {
     pub(crate) fn note_socket(&mut self, SocketEvent { socket, change, .. }: &SocketEvent) {
         let Socket { local, owner, .. } = socket;
         let is_opening =
-            matches!(change, SocketChange::Connected { .. } | SocketChange::Accepted { .. } | SocketChange::Found);
+            matches!(change, SocketChange::Connected { .. } | SocketChange::Accepted { .. } | SocketChange::Found(_));
         // ztunnel and a sidecar in the mode TPROXY use the addresses of other pods.
         let is_own = owner.mark != ZTUNNEL_MARK && owner.transparency == Transparency::Off;
         if is_opening && is_own && !local.ip.is_loopback() && !is_sidecar_address(local.ip) {

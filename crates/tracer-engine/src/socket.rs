@@ -5,7 +5,9 @@ mod lookup;
 mod shed;
 
 pub use crate::replies::ResponseBody;
-pub use dialogue::{Answer, AnswerError, Crossing, Dialogue, Millis, Protocol, Stall, Unfinished, Wait, WaitStage};
+pub use dialogue::{
+    Answer, AnswerError, Crossing, Dialogue, History, Millis, Protocol, Stall, Unfinished, Wait, WaitStage,
+};
 pub use lookup::{Lookup, LookupEvent, LookupResult};
 pub use shed::{SHED_MARKER_PERIOD, ShedCounts, ShedEvent};
 pub use tracer_istio::net::CgroupOwner;
@@ -140,7 +142,7 @@ pub enum SocketChange {
         handshake: Option<Handshake>,
     },
     /// The first payload of one direction. For HTTP/2, up to four more such events follow, because the HEADERS may be
-    /// in a later segment.
+    /// in a later segment. On an older socket, this is the next HTTP/1 request.
     FirstBytes {
         direction: Direction,
         payload: Payload,
@@ -154,8 +156,9 @@ pub enum SocketChange {
     Stalled(Stall),
     /// Any state -> CLOSE, for a socket that was ESTABLISHED before.
     Closed(Close),
-    /// The socket was open before the tracer started, or the probes have no room to track it.
-    Found,
+    /// Events of this open socket are missing. With a history, it is older than the probes, which follow it from now on, and
+    /// repeat this event when they know its protocol.
+    Found(Option<History>),
     /// A listening socket that the tracer found at its start. If a connection was already open at that time, no accept
     /// event shows which side is the server. The engine then takes the side with a listening port as the server.
     Listening,

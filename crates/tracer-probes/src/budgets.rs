@@ -29,6 +29,10 @@ pub(super) type BudgetMap = HashMap<MapData, BudgetKey, BudgetValue>;
 /// The budget of a container that has used none for this long is removed. By then it has saved up as much as a new one.
 const IDLE: Duration = Duration::from_mins(1);
 
+/// The kernel can skip the close of an untracked socket. So a container's untracked sockets count as closed once none has had a
+/// packet for this long. It is the idle timeout of Envoy.
+const UNTRACKED_LIFETIME: Duration = Duration::from_hours(1);
+
 /// From which lag on a container gets how many connections a second, and as many failures.
 const LAG_LIMITS: [(Duration, u32); 2] = [(Duration::from_secs(10), 10), (Duration::from_secs(2), 50)];
 
@@ -60,19 +64,21 @@ pub(super) struct BudgetReader {
     map: BudgetMap,
     /// The counts that were reported so far.
     reported: StdHashMap<BudgetKey, [u64; shed::COUNT]>,
+    /// The containers with untracked sockets, and the time at which one of these last had a packet.
+    untracked: StdHashMap<BudgetKey, Ktime>,
     /// The probes' counter `SHED` at the last reading, and the time of this reading.
     last: (u64, Ktime),
 }
 
 impl BudgetReader {
     pub(super) fn new(map: BudgetMap) -> Self {
-        Self { map, reported: StdHashMap::new(), last: (0, Ktime(0)) }
+        Self { map, reported: StdHashMap::new(), untracked: StdHashMap::new(), last: (0, Ktime(0)) }
     }
 
     /// Returns the new counts. `changes` is the probes' counter `SHED`. While it stays the same, this reads the map only
     /// once in `IDLE`.
     pub(super) fn take_events(&mut self, at: Ktime, changes: u64) -> Vec<ShedEvent> {
-        if changes == self.last.0 && at.since(self.last.1) < IDLE {
+        if changes == self.last.0 && at.since(self.last.1) < IDLE && self.untracked.is_empty() {
             return Vec::new();
         }
         self.last = (changes, at);
@@ -82,6 +88,10 @@ impl BudgetReader {
         for (key, BudgetValue(budget)) in self.map.iter().flatten() {
             let before = self.reported.insert(key, budget.counts).unwrap_or_default();
             let new = |index: usize| budget.counts[index].saturating_sub(before[index]);
+            let used_at = self.untracked.remove(&key).filter(|used_at| at.since(*used_at) < UNTRACKED_LIFETIME);
+            let used_at = if new(shed::UNTRACKED) > 0 { Some(at) } else { used_at };
+            let open = u64::try_from(budget.untracked.cast_signed()).unwrap_or(0);
+            self.untracked.extend(used_at.filter(|_| open > 0).map(|used_at| (key, used_at)));
             let counts = ShedCounts {
                 connects: new(shed::CONNECTS),
                 accepts: new(shed::ACCEPTS),
@@ -89,8 +99,9 @@ impl BudgetReader {
                 error_answers: new(shed::ERROR_ANSWERS),
                 other_failures: new(shed::OTHER_FAILURES),
                 unread: new(shed::UNREAD),
+                untracked: used_at.map_or(0, |_| open.max(1)),
             };
-            if budget.counts != before {
+            if budget.counts != before || used_at.is_some() {
                 let (netns, cgroup, ip) = (NetNs(key.0.netns), CgroupId(key.0.cgroup), parse_address(budget.address));
                 let hides_peers = new(shed::HIDDEN) > 0;
                 events.push(ShedEvent { at, netns, cgroup, ip, counts, casts_doubt: false, hides_peers });

@@ -195,7 +195,7 @@ mod tests {
         let endpoint = Endpoint::new([127, 0, 0, 1].into(), 1);
         let owner = SocketOwner { cgroup, ..SocketOwner::default() };
         let socket = Socket { cookie: Cookie(1), local: endpoint, remote: endpoint, owner };
-        KernelEvent::Socket(SocketEvent { at: Ktime(at), socket, change: SocketChange::Found })
+        KernelEvent::Socket(SocketEvent { at: Ktime(at), socket, change: SocketChange::Found(None) })
     }
 
     #[test]

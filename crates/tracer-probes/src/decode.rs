@@ -121,7 +121,7 @@ impl Decoder {
             ),
             EventKind::Stall => SocketChange::Stalled(dialogue::decode_stall(&body, at)),
             EventKind::Open if body.u32(offset_of!(OpenBody, state)) == TCP_LISTEN => SocketChange::Listening,
-            EventKind::Open => SocketChange::Found,
+            EventKind::Open => SocketChange::Found(dialogue::decode_history(&body)),
             EventKind::Shed => {
                 let (SocketOwner { netns, cgroup, .. }, ip) = (socket.owner, socket.local.ip);
                 let counts = ShedCounts::default();

@@ -217,8 +217,11 @@ mod tests {
             let body = format!("{before}{reason}");
             assert_eq!(classify(&body), Some(ResponseBody::UpstreamConnectionFailure), "{body}");
         }
-        for reason in ["", ". reset re", ". reset reason: connection termination", ". reset reason: connection timeout"]
-        {
+        assert_eq!(
+            classify(&format!("{before}. reset reason: connection timeout")),
+            Some(ResponseBody::ConnectTimeout)
+        );
+        for reason in ["", ". reset re", ". reset reason: connection termination"] {
             let body = format!("{before}{reason}");
             assert_eq!(classify(&body), Some(ResponseBody::UpstreamConnectError), "{body}");
         }

@@ -45,8 +45,6 @@ pub struct EventCounts {
     /// `EventCounts::lost` does not count these sockets, because the engine learns about them in another way. The
     /// probes report each of them as `SocketChange::Found`, which means that some events of this socket may be missing.
     pub untracked: u64,
-    /// Segments of these sockets, and of others that the probes do not track yet.
-    pub untracked_segments: u64,
     /// Dropped segments that were counted but got no event, because their network namespace exceeded the rate limit of
     /// events, or because their connect was past its budget.
     pub rate_limited: u64,
@@ -65,8 +63,7 @@ impl EventCounts {
     /// probe is not always a missing event. The engine gets each increase as `Input::Lost`.
     pub fn lost(&self) -> u64 {
         // Rate-limited drops do not count: the engine never draws conclusions from the absence of a drop.
-        let Self { kinds, unrecognised, untracked: _, untracked_segments: _, rate_limited: _, recovered: _, missed } =
-            self;
+        let Self { kinds, unrecognised, untracked: _, rate_limited: _, recovered: _, missed } = self;
         kinds.iter().map(|kind| kind.lost + kind.malformed).sum::<u64>() + unrecognised + missed
     }
 }
@@ -193,7 +190,6 @@ impl EventRing {
             };
         }
         counts.untracked = self.read_counter(counter::UNTRACKED)?;
-        counts.untracked_segments = self.read_counter(counter::UNTRACKED_SEGMENTS)?;
         counts.rate_limited = self.read_counter(counter::RATE_LIMITED)?;
         counts.recovered = self.read_counter(counter::RECOVERED)?;
         Ok(counts)

@@ -142,11 +142,10 @@ pub(super) fn check_state(status: &Status, since: Timestamp) -> Vec<(bool, Gap)>
             format!("the daemon is {lag} behind the kernel, and lacks the calls since then"),
         );
     }
-    if status.untracked_sockets > 0 {
+    // A newer daemon writes notices, which have the pod and the time.
+    if status.untracked_sockets > 0 && status.last_untracked.is_none() {
         let text = "sockets were not tracked since the daemon started, because the socket table was full";
-        let last = status.last_untracked.map(|time| format!(", last at {time:.0}")).unwrap_or_default();
-        // A request can hang on such a socket long after its last packet.
-        add(true, GapKind::SocketsUntracked, format!("{} {text}{last}", status.untracked_sockets));
+        add(true, GapKind::SocketsUntracked, format!("{} {text}", status.untracked_sockets));
     }
     found.extend(status.facts.iter().flat_map(check_facts));
     found

@@ -42,7 +42,9 @@ impl ShedPods {
         let bears = |shed: &&Shedding| shed.lacks_name() || is_asked(shed);
         let failing = self.failing().iter().filter(|shed| shed.hides_peers || bears(shed));
         let failures = Shedding::find_gap(GapKind::FailuresSampled, failing);
-        failures.into_iter().chain(Shedding::find_gap(GapKind::OverBudget, self.all().iter().filter(bears))).collect()
+        let untracked = Shedding::find_gap(GapKind::SocketsUntracked, self.failing().iter().filter(bears));
+        let connections = Shedding::find_gap(GapKind::OverBudget, self.all().iter().filter(bears));
+        [failures, untracked, connections].into_iter().flatten().collect()
     }
 }
 

@@ -592,7 +592,7 @@ fn the_state_of_a_daemon_is_a_gap_only_if_it_can_hide_a_failure_in_the_range() {
         ("hooks", skipped(json!(time(0))), "clear"),
         ("hooks", skipped(json!(time(2))), "incomplete"),
         ("hooks", skipped(Value::Null), "incomplete"),
-        ("untracked_sockets", json!(4), "incomplete"),
+        ("untracked_sockets", json!(4), "clear"),
         ("facts", withheld("ProxyConfig"), "clear"),
         ("facts", withheld("Pod"), "incomplete"),
     ] {

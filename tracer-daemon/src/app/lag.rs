@@ -37,7 +37,7 @@ pub(super) fn find_progress(events: &[KernelEvent]) -> Option<Ktime> {
     let is_prompt = |event: &&KernelEvent| match event {
         KernelEvent::Socket(event) => !matches!(
             event.change,
-            SocketChange::Closed(_) | SocketChange::Gone | SocketChange::Found | SocketChange::Listening
+            SocketChange::Closed(_) | SocketChange::Gone | SocketChange::Found(_) | SocketChange::Listening
         ),
         KernelEvent::Dropped(_) | KernelEvent::Shed(_) => true,
         _ => false,

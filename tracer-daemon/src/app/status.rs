@@ -68,7 +68,6 @@ struct StatusData {
     events: Vec<EventCount>,
     /// The number of sockets that the probes had no room to track.
     untracked: u64,
-    untracked_segments: u64,
     /// When one of these two counts last grew.
     last_untracked: Option<Timestamp>,
     /// The number of events that were reported late, because the kernel had skipped the probe that normally reports
@@ -250,9 +249,8 @@ impl DaemonStatus {
         });
         self.with_state(|state| {
             state.events = events.into();
-            if (state.untracked, state.untracked_segments) != (counts.untracked, counts.untracked_segments) {
-                (state.untracked, state.untracked_segments) = (counts.untracked, counts.untracked_segments);
-                state.last_untracked = (counts.untracked > 0).then(clock::wall);
+            if std::mem::replace(&mut state.untracked, counts.untracked) != counts.untracked {
+                state.last_untracked = Some(clock::wall());
             }
             (state.late, state.limited_drops) = (counts.recovered, counts.rate_limited);
         });

@@ -66,6 +66,9 @@ pub struct Shedding {
     pub other_failures: u64,
     /// Header blocks of HTTP/2 whose status was not read.
     pub unread: u64,
+    /// The most sockets at one time whose packets were not read, because the socket table was full. There may have been more.
+    #[serde(default)]
+    pub untracked: u64,
     /// The failures were with so many addresses that some of these addresses have no record of a failure.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hides_peers: bool,
@@ -77,8 +80,9 @@ pub struct ShedTable(Vec<Shedding>);
 
 impl ShedNotice {
     pub fn new(shed: Shedding, node: Name) -> Self {
-        let ShedCounts { connects, accepts, unread, .. } = shed.counts();
-        let events = [connects, accepts, unread].into_iter().fold(shed.counts().failures(), u64::saturating_add);
+        let ShedCounts { connects, accepts, unread, untracked, .. } = shed.counts();
+        let events =
+            [connects, accepts, unread, untracked].into_iter().fold(shed.counts().failures(), u64::saturating_add);
         let lost = Loss { events, records: 0 };
         Self { version: VERSION.into(), time: shed.until, node, lost, shed }
     }
@@ -90,7 +94,8 @@ impl ShedNotice {
 
 impl Shedding {
     pub fn new(ShedRecord { at, since, ip, owner, counts, hides_peers }: &ShedRecord, epoch: Epoch) -> Self {
-        let ShedCounts { connects, accepts, failed_connects, error_answers, other_failures, unread } = *counts;
+        let ShedCounts { connects, accepts, failed_connects, error_answers, other_failures, unread, untracked } =
+            *counts;
         let Server { namespace, pod, pod_unknown, workload, .. } =
             Server::from(&Party { ip: *ip, port: 0, identity: owner.clone(), service: None });
         Self {
@@ -107,18 +112,19 @@ impl Shedding {
             error_answers,
             other_failures,
             unread,
+            untracked,
             hides_peers: *hides_peers,
         }
     }
 
     pub fn counts(&self) -> ShedCounts {
-        let Self { connects, accepts, failed_connects, error_answers, other_failures, unread, .. } = *self;
-        ShedCounts { connects, accepts, failed_connects, error_answers, other_failures, unread }
+        let Self { connects, accepts, failed_connects, error_answers, other_failures, unread, untracked, .. } = *self;
+        ShedCounts { connects, accepts, failed_connects, error_answers, other_failures, unread, untracked }
     }
 
     /// Returns whether a failure may lack its record.
     pub fn may_hide_failures(&self) -> bool {
-        self.counts().failures() > 0 || self.unread > 0
+        self.counts().failures() > 0 || self.unread > 0 || self.untracked > 0
     }
 
     /// Returns whether the counts can be those of any pod.
@@ -144,14 +150,17 @@ impl Shedding {
 
     /// Returns the counts that are not 0, such as `900 connects and 1 error answer`.
     pub fn describe_counts(&self) -> String {
-        list_counts(&[self.list_connections(), self.list_failures()].concat())
+        list_counts(&[self.list_connections(), self.list_failures(), self.list_untracked()].concat())
     }
 
-    /// Returns the gap that these counts leave in an answer about their pods: that of the connections for
-    /// [`GapKind::OverBudget`], and otherwise that of the failures.
+    /// Returns the gap of this kind that these counts leave in an answer about their pods.
     pub fn find_gap<'s>(kind: GapKind, pods: impl Iterator<Item = &'s Self>) -> Option<Gap> {
-        let is_of_failures = kind != GapKind::OverBudget;
-        let list = |own: &Self| if is_of_failures { own.list_failures() } else { own.list_connections() };
+        let is_of_failures = kind == GapKind::FailuresSampled;
+        let (list, what): (fn(&Self) -> _, _) = match kind {
+            GapKind::SocketsUntracked => (Self::list_untracked, "not read, because the socket table had no room for"),
+            GapKind::OverBudget => (Self::list_connections, "only counted, past the budget of"),
+            _ => (Self::list_failures, "only counted, past the budget of"),
+        };
         let pods: Vec<&Self> = pods.filter(|pod| list(pod).iter().any(|(count, _)| *count > 0)).collect();
         let (first, others) = pods.split_first()?;
         let mut sum = Self::clone(first);
@@ -165,14 +174,15 @@ impl Shedding {
         let (since, until) = (sum.since.strftime("%F %T"), sum.until.strftime(if is_one_day { "%T" } else { "%F %T" }));
         let peers = if is_of_failures && sum.hides_peers { ", with so many peers that any pod can be one" } else { "" };
         let counts = list_counts(&list(&sum));
-        Some(Gap::new(
-            kind,
-            format!("only counted, past the budget of {names} ({since} to {until} UTC): {counts}{peers}"),
-        ))
+        Some(Gap::new(kind, format!("{what} {names} ({since} to {until} UTC): {counts}{peers}")))
     }
 
     fn list_connections(&self) -> Vec<(u64, &'static str)> {
         vec![(self.connects, "connect"), (self.accepts, "accept")]
+    }
+
+    fn list_untracked(&self) -> Vec<(u64, &'static str)> {
+        vec![(self.untracked, "untracked socket")]
     }
 
     fn list_failures(&self) -> Vec<(u64, &'static str)> {
@@ -194,6 +204,7 @@ impl Shedding {
             error_answers: self.error_answers,
             other_failures: self.other_failures,
             unread: self.unread,
+            untracked: self.untracked,
         } = counts;
         (self.since, self.until) = (self.since.min(other.since), self.until.max(other.until));
         self.hides_peers |= other.hides_peers;

@@ -3,7 +3,7 @@
 //! may be the pod's own address or a Service address. In that case, each address that leads to the pod gives at least
 //! one possible call.
 
-use super::{init_container, late_facts};
+use super::{init_container, late_facts, older};
 use crate::evidence::{Evidence, EvidenceList, arrival_port};
 use crate::flow::{FirstBytes, FlowView, LegSocket, PROXY_ID, SocketRole, is_nodes_own_client};
 use crate::socket::{Payload, Socket};
@@ -67,6 +67,10 @@ pub(super) fn from_source(
     let is_exempt_by_group =
         client.socket.owner.has_proxy_group && pod.and_then(|pod| sidecar_uid(pod)) == Some(PROXY_ID);
     let uid = if is_exempt_by_group { Some(PROXY_ID) } else { uid };
+    // Without its ClientHello, only the facts show which TLS a gateway has added.
+    let is_hidden =
+        older::is_older(flow) && pod.is_some_and(|pod| is_gateway(pod)) && !matches!(sends, ClientBytes::Http { .. });
+    let (uid, sends) = if is_hidden { (None, ClientBytes::Unknown) } else { (uid, sends) };
     let skips_tunnel =
         |to: Endpoint| to.port != HBONE_PORT && index.pod_at(to.ip, as_of).is_some_and(|pod| is_ambient(pod));
     let is_to_gone_pod = |to: &Endpoint| {
@@ -221,7 +225,11 @@ pub(super) fn first_payload(flow: &FlowView<'_>, evidence: &EvidenceList<'_>) ->
         return unprompted_payload(first, flow.root.first_from_server());
     }
     let is_server_first = flow.root.first_from_server().is_some();
-    if is_server_first || evidence.contains(&Evidence::Silent) { ClientBytes::Nothing } else { ClientBytes::Unknown }
+    if is_server_first || evidence.contains(&Evidence::Silent) {
+        ClientBytes::Nothing
+    } else {
+        older::infer_first_bytes(flow)
+    }
 }
 
 /// Returns what the client sends without waiting for the server. If the server sent first, we assume that the client

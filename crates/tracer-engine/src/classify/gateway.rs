@@ -1,6 +1,6 @@
 //! Finds the gateway that a call reaches.
 
-use super::report::{AGENT_PORT, HEALTH_PORT, METRICS_PORT};
+use super::traffic::{AGENT_PORT, HEALTH_PORT, METRICS_PORT};
 use crate::socket::Socket;
 use std::sync::Arc;
 use tracer_istio::gap::GapKind;

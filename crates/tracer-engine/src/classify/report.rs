@@ -3,6 +3,7 @@
 use super::calls::{Calls, find_cluster_port, ports_in_policies};
 use super::candidates::{CandidateOutcome, Candidates};
 use super::end_component::end_component;
+use super::traffic::{traffic_between, traffic_of_flow};
 use super::{late_facts, success, tunnelled};
 use crate::evidence::{EvidenceList, NO_SOCKET, arrival_port, has_non_http_answer};
 use crate::flow::{
@@ -10,11 +11,11 @@ use crate::flow::{
 };
 use crate::record::{
     Attribution, DataplaneMode, DropSummary, EvidenceKind, EvidenceLine, Failure, FlowId, FlowOutcome, FlowRecord,
-    GatewayVisit, LegKind, LegRecord, Party, Reporter, ResetBy, SeenFrom, Simulation, Traffic, VerdictScope,
+    GatewayVisit, LegKind, LegRecord, Party, Reporter, ResetBy, SeenFrom, Simulation, VerdictScope,
 };
 use crate::socket::{ConnectError, Payload};
 use smallvec::SmallVec;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use tracer_istio::explain::find_revision_caveat;
 use tracer_istio::mesh::facts::{Enrolment, ObjectKey, Pod};
@@ -23,23 +24,6 @@ use tracer_istio::net::{Endpoint, HBONE_PORT, INBOUND_PORT, Ktime, Name, ZTUNNEL
 use tracer_istio::party::{called_party, chosen_service, party};
 use tracer_istio::verdict::{Basis, CandidateReason, Cause, Causes, Class, Reason, Security, Symptom, Verdict};
 use tracer_istio::walk::outcome::{Call, Component};
-
-/// The port of a sidecar's health checks.
-pub(super) const HEALTH_PORT: u16 = 15021;
-/// The port at which a sidecar's agent serves merged metrics and forwards the kubelet's probes.
-pub(super) const AGENT_PORT: u16 = 15020;
-/// The port of Envoy's metrics.
-pub(super) const METRICS_PORT: u16 = 15090;
-/// istiod's ports. istiod serves configuration and certificates on 15010 in plaintext, and on 15012 by TLS. The API
-/// server calls istiod's webhooks on 15017.
-const ISTIOD_PORTS: [u16; 3] = [15010, 15012, 15017];
-/// The address of a cloud's metadata service. When a proxy starts, its agent calls this address, mostly without
-/// success.
-const CLOUD_METADATA: IpAddr = IpAddr::V4(Ipv4Addr::new(169, 254, 169, 254));
-/// The name of this program's DaemonSet.
-const TRACER: &str = "mesh-tracer";
-/// The port of the DaemonSet's metrics and health checks.
-const TRACER_PORT: u16 = 9464;
 
 /// The verdict on a flow, with the other results that its record needs.
 #[derive(Clone, Debug)]
@@ -210,7 +194,7 @@ impl Classification {
             at,
             id: flow_id(flow),
             reporter: self.reporter,
-            traffic: traffic_of_flow(flow, &client, &server),
+            traffic: traffic_of_flow(flow, &self.verdict, &client, &server),
             outcome: flow_outcome(flow, &self.verdict),
             verdict: self.verdict,
             ended_at: self.ended_at,
@@ -529,67 +513,4 @@ fn drop_summaries(flow: &FlowView<'_>) -> Vec<DropSummary> {
         }
     }
     summaries
-}
-
-/// Returns the purpose of a flow with sockets on this node.
-fn traffic_of_flow(flow: &FlowView<'_>, client: &Party, server: &Party) -> Traffic {
-    let has_proxy_uid = flow.root.client.as_ref().is_some_and(|client| client.role == SocketRole::Proxy);
-    let is_gateway = matches!(&client.identity, Attribution::Pod(pod) if pod.mesh == DataplaneMode::Gateway);
-    if (has_proxy_uid || is_gateway) && server.ip.to_canonical() == CLOUD_METADATA {
-        return Traffic::ControlPlane;
-    }
-    traffic_of_connection(client, server, flow.root.client.is_some())
-}
-
-/// Returns the purpose of a connection, given whether this node has seen the client's socket.
-pub(crate) fn traffic_of_connection(client: &Party, server: &Party, has_client_socket: bool) -> Traffic {
-    // The kubelet's socket is on this node. Without it, the node may have forwarded the connection, as from a NodePort.
-    // But that socket is traced only once the pod's address is known, and the tracer is probed before it has any facts.
-    let may_serve_users = server.port != HEALTH_PORT && !is_tracer_port(server);
-    match traffic_between(client, server) {
-        Traffic::Probe if !has_client_socket && may_serve_users => Traffic::App,
-        traffic => traffic,
-    }
-}
-
-/// Returns the purpose of a flow, judged by its client and server alone.
-fn traffic_between(client: &Party, server: &Party) -> Traffic {
-    match server.port {
-        METRICS_PORT => return Traffic::Scrape,
-        HEALTH_PORT => return Traffic::Probe,
-        port if ISTIOD_PORTS.contains(&port) && is_istiod(server) => return Traffic::ControlPlane,
-        _ => {}
-    }
-    match (&client.identity, &server.identity) {
-        // The kubelet probes a pod from the address of the pod's own node.
-        (Attribution::Node(node), Attribution::Pod(pod)) if *node == pod.node => Traffic::Probe,
-        _ if server.port == AGENT_PORT || is_tracer_port(server) => Traffic::Scrape,
-        _ if is_tracer(client) && is_api_server(server) => Traffic::ControlPlane,
-        _ => Traffic::App,
-    }
-}
-
-/// Returns whether this is istiod. Only the start of the name is compared, because a revision adds a suffix, as in
-/// `istiod-canary`.
-fn is_istiod(server: &Party) -> bool {
-    let has_name = |name: &str| name.starts_with("istiod");
-    let by_service = server.service.as_ref().is_some_and(|service| has_name(&service.name));
-    let by_workload =
-        matches!(&server.identity, Attribution::Pod(pod) | Attribution::Tombstone(pod) if has_name(&pod.workload.name));
-    by_service || by_workload
-}
-
-/// A call to another port of the tracer's pod is meant for an earlier owner of the address.
-fn is_tracer_port(server: &Party) -> bool {
-    server.port == TRACER_PORT && is_tracer(server)
-}
-
-fn is_tracer(party: &Party) -> bool {
-    let (Attribution::Pod(pod) | Attribution::Tombstone(pod)) = &party.identity else { return false };
-    *pod.workload.kind == *"DaemonSet" && *pod.workload.name == *TRACER
-}
-
-fn is_api_server(server: &Party) -> bool {
-    let is_service = |name: &str, namespace: &str| name == "kubernetes" && namespace == "default";
-    server.service.as_ref().is_some_and(|service| is_service(&service.name, &service.namespace))
 }

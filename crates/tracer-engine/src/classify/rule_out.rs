@@ -230,9 +230,12 @@ fn by_waypoint_body(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> boo
     let has_no_endpoint = candidate.reason() == Reason::NoHealthyUpstream;
     match head.body {
         Some(ResponseBody::NoHealthyUpstream) => !has_no_endpoint,
-        Some(ResponseBody::UpstreamConnectError | ResponseBody::UpstreamConnectionFailure | ResponseBody::Overflow) => {
-            has_no_endpoint
-        }
+        Some(
+            ResponseBody::UpstreamConnectError
+            | ResponseBody::UpstreamConnectionFailure
+            | ResponseBody::ConnectTimeout
+            | ResponseBody::Overflow,
+        ) => has_no_endpoint,
         _ => false,
     }
 }
@@ -251,7 +254,7 @@ fn by_gateway_response(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> 
 fn can_close_unanswered(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> bool {
     candidate.is_delivered()
         && !candidate.outcome.path.reaches_envoy()
-        && head.body != Some(ResponseBody::UpstreamConnectionFailure)
+        && !matches!(head.body, Some(ResponseBody::UpstreamConnectionFailure | ResponseBody::ConnectTimeout))
 }
 
 /// Rules out candidates by a response from the destination. Such a response proves that the request got there.

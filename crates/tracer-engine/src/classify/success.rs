@@ -2,6 +2,7 @@
 //! flow.
 
 use super::calls::begins_mesh_tls;
+use super::older::is_older;
 use crate::flow::FlowView;
 use crate::record::{EvidenceKind, EvidenceLine, LegKind};
 use crate::socket::Payload;
@@ -20,6 +21,7 @@ pub(super) fn doubt_success(flow: &FlowView<'_>, has_error: bool, leg: LegKind) 
     let text = match readable {
         _ if has_error => ERROR,
         None => NO_ANSWER,
+        Some(_) if is_older(flow) && flow.root.first_from_server().is_none() => NO_ANSWER,
         Some(readable) => {
             let [request, answer] =
                 [readable.first_from_client(), readable.first_from_server()].map(|first| Some(&first?.payload));

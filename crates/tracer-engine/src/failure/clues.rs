@@ -136,7 +136,7 @@ impl ClueTable {
         let view = if is_of_gateway && view.role == SocketRole::App { &as_proxy } else { view };
         let is_to_client = is_of_gateway && view.role == SocketRole::Accepted;
         match change {
-            SocketChange::Connected { .. } | SocketChange::Accepted { .. } | SocketChange::Found => {
+            SocketChange::Connected { .. } | SocketChange::Accepted { .. } | SocketChange::Found(_) => {
                 self.note_opening(event, view);
             }
             SocketChange::Answered(answer) if is_to_client => {

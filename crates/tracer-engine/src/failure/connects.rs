@@ -6,22 +6,25 @@ use super::clues::ClueKind;
 use super::configuration::by_configuration;
 use super::finding::Finding;
 use super::lifecycle::{self, lost_istiod, out_of_date};
+use super::sign::Sign;
 use crate::flow::Side;
 use crate::record::{EvidenceKind, EvidenceLine, Failure, FlowRecord, LegKind};
-use crate::socket::{ConnectError, ConntrackFull};
+use crate::socket::{AnswerError, ConnectError, ConntrackFull, ResponseBody};
 use std::sync::Arc;
 use std::time::Duration;
 use tracer_istio::mesh::facts::{Enrolment, Pod};
 use tracer_istio::verdict::{Cause, Reason};
 use tracer_istio::walk::outcome::{Component, HopBytes};
 
-/// Explains the phrase `connection failure`, which `writer` wrote.
+/// Explains the phrase `connection failure` or `connection timeout`, which `writer` wrote.
 pub(super) fn explain(case: &Case<'_>, writer: Option<Component>) -> Finding {
     let local = case.find(LegKind::Local, |kind| matches!(kind, ClueKind::ConnectFailed(_)));
     let upstream = || by_configuration(case).or_else(|| by_handshake(case)).or_else(|| by_upstream(case));
+    let is_timeout = matches!(case.seen.sign, Sign::Answer(AnswerError::Response { head, .. }) if head.body == Some(ResponseBody::ConnectTimeout));
+    let unseen = |others: &[Reason]| Finding::one_of(if is_timeout { &[Reason::TimedOut] } else { others });
     match writer {
         Some(Component::SourceProxy) => upstream().unwrap_or_else(|| {
-            Finding::default().say(format!(
+            unseen(&[]).say(format!(
                 "The {}'s proxy got no working connection, but none of its connects or handshakes was seen to fail.",
                 case.client_noun()
             ))
@@ -30,7 +33,7 @@ pub(super) fn explain(case: &Case<'_>, writer: Option<Component>) -> Finding {
         _ => {
             upstream().filter(|_| writer.is_none()).or_else(|| lifecycle::explain(case, writer)).unwrap_or_else(|| {
                 let doubt = "This node did not see the attempt, and an application can also pass on such an answer.";
-                Finding::one_of(&[Reason::AppNotListening])
+                unseen(&[Reason::AppNotListening])
                     .say(format!("A proxy on the server's side could not connect. {doubt}"))
             })
         }

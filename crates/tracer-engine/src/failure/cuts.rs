@@ -50,7 +50,7 @@ pub(super) fn explain_close(case: &Case<'_>) -> Option<Finding> {
 
 /// Explains the phrase `disconnect/reset before headers`, which `writer` wrote. Also returns Envoy's flag.
 pub(super) fn explain_answer(case: &Case<'_>, writer: Option<Component>) -> (Option<&'static str>, Finding) {
-    // The phrase is the same if the proxy's connect timed out.
+    // The reset reason of a failed connect can be cut off, and older tapes lack that of a timeout.
     let is_cut = [LegKind::Upstream, LegKind::Local].into_iter().any(|leg| case.closes(leg).any(is_unanswered));
     let leg = if writer == Some(Component::SourceProxy) { LegKind::Upstream } else { LegKind::Local };
     if !is_cut && case.find(leg, |kind| matches!(kind, ClueKind::ConnectFailed(_))).is_some() {

@@ -316,7 +316,7 @@ fn failed_connect(flow: &FlowView<'_>, result: &Classification, now: Ktime) -> O
     }
     let socket = flow.primary_socket()?;
     let failed_at = flow.legs().filter_map(|leg| leg.client.as_ref()?.failure).map(|failure| failure.at).max();
-    let event = SocketEvent { at: failed_at.unwrap_or(now), socket: socket.socket, change: SocketChange::Found };
+    let event = SocketEvent { at: failed_at.unwrap_or(now), socket: socket.socket, change: SocketChange::Found(None) };
     let view = SocketView {
         role: socket.role,
         side: flow.primary_side(),

@@ -173,6 +173,7 @@ impl Ending {
             is_unread,
             is_reused: match dialogue.protocol {
                 Protocol::Http1 | Protocol::Http2 => dialogue.has_answered,
+                _ if close.opened.is_none() && close.sent.min(close.received) > 0 => true,
                 Protocol::Opaque => dialogue.turns >= 2,
                 Protocol::Tls => dialogue.turns >= 4,
             },

@@ -6,7 +6,7 @@ use super::role::{self, ProxyLookalike, SocketRole};
 use super::shed::ShedNamespaces;
 use super::tunnels::TunnelTable;
 use super::{FlowTable, MAX_WAIT_FOR_FACTS};
-use crate::socket::{Close, ConnectError, Handshake, Payload, Reset, Socket};
+use crate::socket::{Close, ConnectError, Handshake, History, Payload, Reset, Socket};
 use smallvec::SmallVec;
 use std::net::IpAddr;
 use tracer_istio::net::{Ktime, NetNs};
@@ -83,6 +83,7 @@ pub struct LegSocket {
     /// Whether events of this socket may be missing. Either the socket was already open when it was first seen, or the
     /// probes had no room to track it.
     pub adopted: bool,
+    pub history: Option<History>,
 }
 
 /// The first payload of one direction, and its time.
@@ -255,12 +256,21 @@ impl Leg {
 
     /// Returns whether the client was seen to send any payload.
     pub fn has_client_payload(&self) -> bool {
-        self.first_from_client().is_some() || self.bytes_from_client().is_some_and(|n| n > 0)
+        self.first_from_client().is_some()
+            || self.bytes_from_client().is_some_and(|n| n > 0)
+            || self.had_payload_of(Side::Client)
     }
 
     /// Returns whether the server was seen to send any payload.
     pub fn has_server_payload(&self) -> bool {
-        self.first_from_server().is_some() || self.bytes_from_server().is_some_and(|n| n > 0)
+        self.first_from_server().is_some()
+            || self.bytes_from_server().is_some_and(|n| n > 0)
+            || self.had_payload_of(Side::Server)
+    }
+
+    fn had_payload_of(&self, sender: Side) -> bool {
+        let history = |side| self.socket(side)?.history;
+        history(sender).is_some_and(|own| own.has_sent) || history(sender.other()).is_some_and(|own| own.has_received)
     }
 
     /// Returns the side whose kernel sent the RST that ended the connection.
@@ -294,6 +304,7 @@ impl LegSocket {
             closed: None,
             gone_at: None,
             adopted: false,
+            history: None,
         }
     }
 

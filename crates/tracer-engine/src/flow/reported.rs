@@ -142,6 +142,11 @@ impl FlowTable {
             SocketChange::Closed(close) => (EndReason::of(close), Some(*close)),
             // `set_verdict` is never called for a flow that is still connecting, so this connection was established.
             SocketChange::Gone => (EndReason::CloseMissed { was_open: true }, None),
+            SocketChange::FirstBytes { payload: request @ Payload::Http1 { .. }, .. } => {
+                let older = self.reported.get_mut(index as usize).filter(|flow| flow.is_adopted)?;
+                older.first_payload.get_or_insert_with(|| Box::new(request.clone()));
+                return None;
+            }
             _ => return None,
         };
         self.sockets.remove(&event.socket.cookie);

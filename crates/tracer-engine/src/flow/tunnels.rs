@@ -70,7 +70,7 @@ impl TunnelTable {
         }
         let (client, pod) = (socket.remote.ip, socket.local.ip);
         match event.change {
-            SocketChange::Accepted { .. } | SocketChange::Found => {
+            SocketChange::Accepted { .. } | SocketChange::Found(_) => {
                 let ports = &mut self.open.entry(pod).or_default().entry(client).or_default().source_ports;
                 if !ports.contains(&socket.remote.port) && ports.len() < MAX_TUNNELS {
                     ports.push(socket.remote.port);
@@ -204,8 +204,8 @@ mod tests {
             let socket = Socket { cookie, local: endpoint(2, HBONE_PORT), remote: endpoint(1, port), owner };
             tunnels.update(&SocketEvent { at: Ktime(1), socket, change });
         };
-        change(1001, SocketChange::Found);
-        change(1002, SocketChange::Found);
+        change(1001, SocketChange::Found(None));
+        change(1002, SocketChange::Found(None));
         change(1001, SocketChange::Gone);
         assert_eq!(tunnels.end_since(client, to, Ktime(1)), Some(TunnelledEnd::NotForwarded));
     }

@@ -54,7 +54,7 @@ impl FlowTable {
             }
             // `Found` normally announces a socket that is older than the tracer. For a socket that the engine already
             // knows, it means that the probes have no room to track the socket. Some events may then be missing.
-            SocketChange::Found => socket.adopted = true,
+            SocketChange::Found(history) => (socket.adopted, socket.history) = (true, history.or(socket.history)),
             // The socket is already ESTABLISHED, or the change does not fit its side. `apply` handles `Listening`.
             // Answers, waits and stalls matter only for failures.
             SocketChange::Connected { .. }
@@ -72,6 +72,8 @@ impl FlowTable {
                 self.expect_retry(key);
                 self.schedule(key, settled_at);
             }
+            // A later segment can begin like a request by chance.
+            SocketChange::FirstBytes { payload: Payload::Other, .. } if socket.history.is_some() => {}
             SocketChange::FirstBytes { direction, payload } => {
                 let first_bytes = match direction {
                     Direction::Sent => &mut socket.sent,

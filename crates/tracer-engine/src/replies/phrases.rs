@@ -28,6 +28,8 @@ phrases! {
     /// `upstream connect error or disconnect/reset before headers` with a reset reason that ends in
     /// `connection failure`: the proxy could not connect to the next hop.
     UpstreamConnectionFailure "upstream connection failure" []
+    /// The same text with the reset reason `connection timeout`.
+    ConnectTimeout "upstream connection timeout" []
     /// The same text with any other reset reason, or with one that was cut off: the next hop may have accepted the
     /// request and then failed.
     UpstreamConnectError "upstream connect error" []

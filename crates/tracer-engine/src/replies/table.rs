@@ -98,6 +98,7 @@ pub const REPLIES: &[LocalReply] = replies! {
         "upstream_max_stream_duration_reached" [408, 504] flag "UMSDR", phrase UpstreamDuration, => Named(R::RouteTimeout, Some(C::StreamDuration));
         "upstream_reset_before_response_started{overflow}" [503] flag "UO", phrase Overflow, needs Pool, => Traced(Inquiry::Pool);
         "upstream_reset_before_response_started{remote_connection_failure}" [503] flag "UF", phrase UpstreamConnectionFailure, => Traced(Inquiry::Connect);
+        "upstream_reset_before_response_started{connection_timeout}" [503] flag "UF", phrase ConnectTimeout, => Traced(Inquiry::Connect);
         "upstream_reset_before_response_started{connection_termination}" [503] flag "UC", phrase UpstreamConnectError, => Traced(Inquiry::Cut);
         "upstream_reset_before_response_started{remote_reset}" [503] flag "UR", phrase UpstreamConnectError, => Traced(Inquiry::Cut);
         "upstream_reset_before_response_started{local_reset}" [503] flag "LR", phrase UpstreamConnectError, => Traced(Inquiry::Cut);

@@ -43,6 +43,17 @@ pub struct Dialogue {
     pub unfinished: Option<Unfinished>,
 }
 
+/// What an open socket shows of its past.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct History {
+    /// The direction of the client's payload.
+    pub client: Direction,
+    /// `None` until a segment has shown HTTP or TLS.
+    pub protocol: Option<Protocol>,
+    pub has_sent: bool,
+    pub has_received: bool,
+}
+
 /// The part of an HTTP/1 response that is not complete.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unfinished {

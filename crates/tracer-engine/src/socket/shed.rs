@@ -38,6 +38,8 @@ pub struct ShedCounts {
     pub other_failures: u64,
     /// HTTP/2 header blocks, whose status is therefore unknown.
     pub unread: u64,
+    /// Open sockets for which the probes have no room. This is a level, so a sum keeps the highest one.
+    pub untracked: u64,
 }
 
 impl ShedCounts {
@@ -53,12 +55,13 @@ impl ShedCounts {
 
 impl AddAssign for ShedCounts {
     fn add_assign(&mut self, other: Self) {
-        let Self { connects, accepts, failed_connects, error_answers, other_failures, unread } = other;
+        let Self { connects, accepts, failed_connects, error_answers, other_failures, unread, untracked } = other;
         self.connects = self.connects.saturating_add(connects);
         self.accepts = self.accepts.saturating_add(accepts);
         self.failed_connects = self.failed_connects.saturating_add(failed_connects);
         self.error_answers = self.error_answers.saturating_add(error_answers);
         self.other_failures = self.other_failures.saturating_add(other_failures);
         self.unread = self.unread.saturating_add(unread);
+        self.untracked = self.untracked.max(untracked);
     }
 }

@@ -300,7 +300,7 @@ pub(crate) struct ExpectedVerdict {
 
 impl ExpectedVerdict {
     /// Compares a node's records of one call with the expected verdict. `exact` means that the source's pod is on this
-    /// node, so the node must report exactly this verdict. Any other node may report an undetermined verdict instead,
+    /// node, so the node must report exactly this verdict. Any other node may leave the reason open instead,
     /// if the expected reason is among the candidates.
     pub(crate) fn check(&self, records: &[Record], exact: bool) {
         let flows = flows(records);
@@ -314,7 +314,9 @@ impl ExpectedVerdict {
             let named = verdict.reason.map_or("", |r| r.code());
             let is_candidate = verdict.candidates.iter().any(|candidate| candidate.reason.code() == reason);
             if verdict.class.code() != class || named != reason {
-                assert!(!exact && verdict.class.code() == "undetermined" && is_candidate, "not {self:?}: {flow:#?}");
+                let is_shared = verdict.candidates.iter().all(|candidate| candidate.reason.class().code() == class);
+                let is_open = verdict.class.code() == "undetermined" || is_shared && verdict.class.code() == class;
+                assert!(!exact && is_open && is_candidate, "not {self:?}: {flow:#?}");
                 continue;
             }
             assert_eq!(flow.ended_at.map(Component::code), Some(ended_at(reason, cause)), "{flow:#?}");

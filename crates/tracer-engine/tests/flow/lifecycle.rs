@@ -7,7 +7,7 @@
 use crate::lab::{Cluster, Lab, endpoint, flows, run, run_attached_at};
 use crate::wire::{Connection, Process, Sender, payloads};
 use std::time::Duration;
-use tracer_engine::record::{FlowOutcome, Record, Reporter, SeenFrom};
+use tracer_engine::record::{FlowOutcome, Record, Reporter, SeenFrom, Traffic};
 use tracer_engine::socket::{ConnectError, SocketChange};
 use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_istio::mesh::facts::MtlsMode;
@@ -242,12 +242,15 @@ fn trap_20_ignores_the_end_of_an_unknown_socket() {
 
 #[test]
 fn reports_no_payload_for_a_port_check() {
-    let mut lab = mesh();
-    let app = lab.connect_captured(FROM, "10.244.1.21:9300");
-    lab.wire.close(&app, Sender::Client);
-    let records = lab.records_of(&[FROM]);
-    assert_eq!(reasons(&records), [Some(Reason::NoPayload)]);
-    assert_eq!(flows(&records)[0].verdict.class, Class::Undetermined);
+    for (seconds, traffic) in [(0, Traffic::Probe), (3, Traffic::App)] {
+        let mut lab = mesh();
+        let app = lab.connect_captured(FROM, "10.244.1.21:9300");
+        lab.wire.advance(Duration::from_secs(seconds));
+        lab.wire.close(&app, Sender::Client);
+        let records = lab.records_of(&[FROM]);
+        assert_eq!(reasons(&records), [Some(Reason::NoPayload)]);
+        assert_eq!((flows(&records)[0].verdict.class, flows(&records)[0].traffic), (Class::Undetermined, traffic));
+    }
 }
 
 #[test]
@@ -361,7 +364,7 @@ fn ignores_later_connections_of_the_proxy() {
 fn start_tracer_now(lab: &mut Lab) {
     let is_opening = |change: &_| matches!(change, SocketChange::Connected { .. } | SocketChange::Accepted { .. });
     lab.wire.events.retain(|event| is_opening(&event.change));
-    lab.wire.events.iter_mut().for_each(|event| event.change = SocketChange::Found);
+    lab.wire.events.iter_mut().for_each(|event| event.change = SocketChange::Found(None));
 }
 
 fn has_proxy_uid_record(records: &[Record]) -> bool {

@@ -55,7 +55,7 @@ pub(crate) fn check_missing_sockets(lab: &Lab, whole: &[Record]) {
     let ([has_failure, is_unmeshed], events) = (find_claims(whole), &lab.wire.events);
     let cookies: BTreeSet<Cookie> = events.iter().map(|event| event.socket.cookie).collect();
     // The probes leave out only sockets that open while they run, and announce those that fail.
-    let is_older = events.iter().any(|event| event.change == SocketChange::Found);
+    let is_older = events.iter().any(|event| matches!(event.change, SocketChange::Found(_)));
     if has_failure || is_older || flows(whole).iter().any(|flow| flow.verdict.class == Class::Undetermined) {
         return;
     }

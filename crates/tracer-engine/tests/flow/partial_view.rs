@@ -54,7 +54,7 @@ fn watch(lab: &Lab, before: &[SocketEvent], events: &[SocketEvent], netns: Optio
         match &mut event.change {
             _ if !older.contains(&event.socket.cookie) => {}
             SocketChange::Closed(close) => close.opened = None,
-            change => *change = SocketChange::Found,
+            change => *change = SocketChange::Found(None),
         }
         engine.handle(Input::Socket(event), &mut |record| records.push(record));
     }

@@ -107,7 +107,7 @@ fn delayed(event: &SocketEvent, by: Duration) -> SocketEvent {
         SocketChange::Closed(close) => close.opened = close.opened.map(|opened| opened + by),
         SocketChange::Accepted { .. }
         | SocketChange::FirstBytes { .. }
-        | SocketChange::Found
+        | SocketChange::Found(_)
         | SocketChange::Listening
         | SocketChange::Answered(_)
         | SocketChange::StatusUnknown
@@ -258,7 +258,7 @@ fn change() -> impl Strategy<Value = SocketChange> {
         (since(), handshake()).prop_map(|(since, handshake)| SocketChange::Connected { since, handshake }),
         (since(), proptest::sample::select(errors.to_vec()), isn())
             .prop_map(|(since, error, client_isn)| SocketChange::ConnectFailed { since, error, client_isn }),
-        Just(SocketChange::Found),
+        Just(SocketChange::Found(None)),
         Just(SocketChange::Gone),
         Just(SocketChange::Listening),
         handshake().prop_map(|handshake| SocketChange::Accepted { handshake }),

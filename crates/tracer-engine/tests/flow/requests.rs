@@ -7,6 +7,7 @@ mod cut_answers;
 mod first;
 mod grpc;
 mod no_answer;
+mod older;
 mod purposes;
 mod replies;
 mod stale_address;
@@ -488,4 +489,26 @@ fn a_dropped_syn_blames_conntrack_only_while_its_table_is_full() {
         assert_eq!((flow.verdict.reason, flow.verdict.cause()), (Some(Reason::Dropped), cause));
         assert!(cause.is_none() || details(flow).contains("4096"));
     }
+}
+
+#[test]
+fn a_connect_that_timed_out_unseen_is_no_cut() {
+    for is_forwarded in [false, true] {
+        let mut scene = Scene::new();
+        let (app, _) = scene.kept_alive_call();
+        scene.answer(&app, &payloads::response(503, Some(is_forwarded), Some(ResponseBody::ConnectTimeout)), false);
+        let record = scene.only_failure(&[CLIENT]);
+        assert_eq!(candidates(&record), [Reason::TimedOut]);
+        assert_eq!(record.failure.expect("a failure").response_flag, Some("UF"));
+    }
+}
+
+#[test]
+fn the_servers_node_gives_a_flow_the_class_that_its_candidates_share() {
+    let mut scene = Scene::new();
+    scene.kept_alive_call();
+    let records = scene.records(&[SERVER]);
+    let flow = flows(&records)[0];
+    assert_eq!((flow.verdict.class, flow.verdict.reason), (Class::MeshRouted, None));
+    assert_eq!(candidates(flow), [Reason::HostBalanced, Reason::ServiceVip]);
 }

@@ -6,9 +6,10 @@ use tracer_common::dialogue::{
     self as wire, AnswerBody, StallBody, TICK_SHIFT, UNKNOWN_TICKS, WaitBody, answer_part, answer_state, crossing,
     protocol, reading, wait_stage,
 };
-use tracer_common::direction;
+use tracer_common::{OpenBody, direction};
 use tracer_engine::socket::{
-    Answer, Crossing, Dialogue, Direction, Millis, Protocol, Socket, SocketChange, Stall, Unfinished, Wait, WaitStage,
+    Answer, Crossing, Dialogue, Direction, History, Millis, Protocol, Socket, SocketChange, Stall, Unfinished, Wait,
+    WaitStage,
 };
 use tracer_istio::net::Ktime;
 
@@ -84,6 +85,21 @@ pub(super) fn decode_stall(body: &WireBytes<'_>, at: Ktime) -> Stall {
     }
 }
 
+pub(super) fn decode_history(body: &WireBytes<'_>) -> Option<History> {
+    let [has_sent, has_received] = [0, 1].map(|index| body.u8(offset_of!(OpenBody, has_payload) + index) != 0);
+    let client = parse_direction(u32::from(body.u8(offset_of!(OpenBody, client))).checked_sub(1)?)?;
+    Some(History { client, protocol: parse_protocol(body.u8(offset_of!(OpenBody, protocol))), has_sent, has_received })
+}
+
+fn parse_protocol(code: u8) -> Option<Protocol> {
+    match code {
+        protocol::TLS => Some(Protocol::Tls),
+        protocol::HTTP1 => Some(Protocol::Http1),
+        protocol::HTTP2 => Some(Protocol::Http2),
+        _ => None,
+    }
+}
+
 /// Decodes the dialogue that begins at `start` in the body of an event of the time `at`.
 pub(super) fn decode_dialogue(body: &WireBytes<'_>, start: usize, at: Ktime) -> Option<Dialogue> {
     let wire = WireBytes(body.0.get(start..)?);
@@ -100,12 +116,7 @@ pub(super) fn decode_dialogue(body: &WireBytes<'_>, start: usize, at: Ktime) -> 
     let (requests, answers) = (offset_of!(wire::Dialogue, requests), offset_of!(wire::Dialogue, answers));
     let first_turns = offset_of!(wire::Dialogue, first_turns);
     Some(Dialogue {
-        protocol: match byte(offset_of!(wire::Dialogue, protocol)) {
-            protocol::TLS => Protocol::Tls,
-            protocol::HTTP1 => Protocol::Http1,
-            protocol::HTTP2 => Protocol::Http2,
-            _ => Protocol::Opaque,
-        },
+        protocol: parse_protocol(byte(offset_of!(wire::Dialogue, protocol))).unwrap_or(Protocol::Opaque),
         client: direction_at(offset_of!(wire::Dialogue, client)),
         speaker,
         turns: byte(offset_of!(wire::Dialogue, turns)),

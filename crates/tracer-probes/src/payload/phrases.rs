@@ -46,6 +46,8 @@ fn classify_connect_error(rest: &[u8]) -> ResponseBody {
     let reason = optional_parts.iter().fold(rest, |rest, part| rest.strip_prefix(*part).unwrap_or(rest));
     if reason.starts_with(b"connection failure") {
         ResponseBody::UpstreamConnectionFailure
+    } else if reason.starts_with(b"connection timeout") {
+        ResponseBody::ConnectTimeout
     } else if reason.starts_with(b"overflow") {
         ResponseBody::Overflow
     } else {

@@ -128,7 +128,7 @@ async fn samples_a_flood_of_errors_and_keeps_the_rare_error_of_another_server() 
     for error in errors {
         let mut own = trace.events.iter().filter(|event| event.socket.cookie == error.socket.cookie);
         let (first, last) = (&own.next().expect("an event").change, &own.next_back().expect("an event").change);
-        assert!(is_connect(first) || *first == SocketChange::Found, "{first:?}");
+        assert!(is_connect(first) || matches!(first, SocketChange::Found(_)), "{first:?}");
         assert!(matches!(last, SocketChange::Closed(_)), "{last:?}");
     }
 }
@@ -163,7 +163,10 @@ async fn a_quiet_connection_reports_its_later_error_and_its_cut_answer() {
     assert_eq!(cut.0.read(&mut [0]).expect("the end"), 0);
     drop(cut);
     finish(&mut trace, &busy);
-    assert_eq!((count(&trace.events, |change| *change == SocketChange::Found), errors(&trace.events).len()), (2, 1));
+    assert_eq!(
+        (count(&trace.events, |change| matches!(change, SocketChange::Found(_))), errors(&trace.events).len()),
+        (2, 1)
+    );
     let is_cut = |change: &SocketChange| matches!(change, SocketChange::Closed(close) if close.dialogue.is_some_and(|dialogue| dialogue.unfinished.is_some()));
     assert_eq!(count(&trace.events, is_cut), 1, "{}", trace.list());
 }

@@ -102,7 +102,7 @@ async fn does_not_report_or_count_drops_out_of_scope() {
 
 /// Returns the local and the remote port of each open socket that was found.
 fn found_ports(trace: &Trace) -> Vec<(u16, u16)> {
-    let all = trace.filter(|change| matches!(change, SocketChange::Found));
+    let all = trace.filter(|change| matches!(change, SocketChange::Found(_)));
     all.iter().map(|event| (event.socket.local.port, event.socket.remote.port)).collect()
 }
 
@@ -129,14 +129,17 @@ async fn trap_19_finds_open_sockets_of_every_namespace_once() {
     expected.sort_unstable();
     assert_eq!(ports, expected, "not exactly the two ends of the connection:{}", trace.list());
 
-    // The sockets are tracked from now on, so the probes report their closes. The probes do not report their payload,
-    // because they cannot know whether it is the first payload of the connection.
+    // The sockets are tracked from now on, so the probes report their next request and their closes.
     let (_, mut client, mut server, twice) = held;
     client.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("a write");
     server.read_exact(&mut [0; 4]).expect("a read");
     drop((client, twice, server));
     trace.wait_for_ends(2, 0).await;
-    assert!(trace.filter(|change| matches!(change, SocketChange::FirstBytes { .. })).is_empty());
+    assert_eq!(
+        trace.filter(|change| matches!(change, SocketChange::FirstBytes { .. })).len(),
+        2,
+        "the request, at both ends"
+    );
     trace.detach();
     let counts = trace.probes.read_counts().expect("counts").of(EventKind::Open);
     assert_eq!(counts.emitted, counts.decoded + counts.malformed + counts.lost, "{counts:?}");

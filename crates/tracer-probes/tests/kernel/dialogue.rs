@@ -3,6 +3,7 @@
 mod bodies;
 mod http2;
 mod late_http2;
+mod older;
 mod waits;
 
 use std::io::{Read, Write};
@@ -10,9 +11,11 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use tracer_engine::socket::{
-    Answer, AnswerError, Close, Crossing, Dialogue, FinSender, Protocol, Reset, ResponseBody, SocketChange, SocketEvent,
+    Answer, AnswerError, Close, Crossing, Dialogue, FinSender, KernelEvent, Protocol, Reset, ResponseBody,
+    SocketChange, SocketEvent,
 };
 use tracer_probes::ProbeConfig;
+use tracer_system::clock;
 
 use crate::harness::{Namespace, Trace, assert_conserved, sh};
 
@@ -302,16 +305,24 @@ async fn trap_24_the_ports_change_when_conntrack_forgets_a_connection() {
 }
 
 #[tokio::test]
-async fn reads_an_untracked_socket_once_there_is_room() {
+async fn counts_untracked_sockets_until_they_close_or_find_room() {
     let namespace = Namespace::new();
     let scope = vec!["127.47.0.4/32".parse().expect("a range")];
     let mut trace = Trace::with(&namespace, &ProbeConfig { scope, max_sockets: 1, ..ProbeConfig::default() });
     let [first, mut second] = namespace.run(|| [(); 2].map(|()| Pair::open_at("127.47.0.4:0")));
-    let count_missed = |trace: &mut Trace| trace.probes.read_counts().expect("the counters").untracked_segments;
+    let count_after = |trace: &mut Trace, minutes| {
+        let events = trace.probes.take_shed_counts(clock::ktime() + Duration::from_mins(minutes)).expect("the counts");
+        let count = |event| if let KernelEvent::Shed(own) = event { own.counts.untracked } else { 0 };
+        events.into_iter().map(count).sum::<u64>()
+    };
     second.ask(GET).answer(OVERFLOW);
-    assert!(count_missed(&mut trace) >= 4);
-    drop(first.close_server());
+    let third = namespace.run(|| Pair::open_at("127.47.0.4:0"));
+    assert_eq!([0, 59].map(|minutes| count_after(&mut trace, minutes)), [4, 4]);
+    drop(third.close_server());
     trace.wait_for_ends(2, 0).await;
+    assert_eq!([0, 61].map(|minutes| count_after(&mut trace, minutes)), [2, 0]);
+    drop(first.close_server());
+    trace.wait_for_ends(4, 0).await;
     second.ask(GET).answer(OVERFLOW);
     trace.detach();
     assert_eq!(errors(&trace).len(), 1);

@@ -61,7 +61,7 @@ async fn trap_27_all_hooks_begin_at_the_same_moment() {
     drop(keep_calling);
     calling.join().expect("every call works");
     trace.drain();
-    let adopted = trace.filter(|change| *change == SocketChange::Found).len();
+    let adopted = trace.filter(|change| matches!(change, SocketChange::Found(_))).len();
     assert!(adopted <= 2, "only the two sockets of one call can be older than the probes, but {adopted} were");
     assert!(!trace.connected().is_empty(), "the last call is newer than the probes");
 }

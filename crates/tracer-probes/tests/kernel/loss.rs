@@ -108,7 +108,7 @@ async fn a_full_socket_map_costs_only_first_bytes() {
     // The probes track sockets in an array. If a socket's slot is occupied, they use an overflow map instead. Here, the
     // array and the map each have room for one socket of this namespace, so 38 of the 40 sockets are untracked.
     assert_eq!(counts.untracked, 38, "{counts:?}");
-    let reported_untracked = trace.filter(|change| matches!(change, SocketChange::Found)).len();
+    let reported_untracked = trace.filter(|change| matches!(change, SocketChange::Found(None))).len();
     assert_eq!((counts.lost(), reported_untracked), (0, 38), "each untracked socket is reported as found: {counts:?}");
 }
 

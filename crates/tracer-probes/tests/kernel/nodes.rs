@@ -104,7 +104,7 @@ async fn reads_the_packets_of_the_node_only_where_it_has_called_a_pod() {
         trace.drain();
         let count = |wanted: fn(&SocketChange) -> bool| trace.filter(wanted).len();
         (
-            count(|change| *change == SocketChange::Found),
+            count(|change| matches!(change, SocketChange::Found(_))),
             count(|change| matches!(change, SocketChange::FirstBytes { .. })),
         )
     };

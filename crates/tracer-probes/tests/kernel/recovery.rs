@@ -170,7 +170,7 @@ async fn recovers_a_servers_opening_at_a_fin_but_not_after_payload() {
     connection.send_payload().await;
     connection.clear_opened(server);
     connection.server.write_all(b"hello").expect("a write");
-    assert_eq!(connection.wait_for_recovered(server, 1).await[0].change, SocketChange::Found);
+    assert!(matches!(connection.wait_for_recovered(server, 1).await[0].change, SocketChange::Found(_)));
 }
 
 /// No packet after `clear_opened` triggers the recovery, so the probes report the client's opening only at the close.

@@ -8,7 +8,7 @@ mod lookup;
 mod shed;
 
 use super::TapeInput;
-use dialogue::{Answer, Dialogue, Stall, Wait};
+use dialogue::{Answer, Dialogue, History, Stall, Wait};
 use jiff::Timestamp;
 use lookup::LookupLine;
 use serde::{Deserialize, Serialize};
@@ -165,6 +165,7 @@ enum SocketChange {
     Stalled(Stall),
     Closed(Close),
     Found,
+    Older(History),
     Listening,
     Gone,
 }
@@ -270,7 +271,7 @@ mirror_enums! {
         DnsFailure, AccessDenied, FaultAbort, TokenExpired, TokenNotYetValid, TokenMissing,
         TokenMalformed, IssuerUnknown, AudienceRefused, SignatureUnverified, HeadersTooLarge, PayloadTooLarge,
         RetryBufferFull, LocalRateLimited, RateLimited, InvalidOrigin, UpstreamDuration, DownstreamDuration,
-        Overloaded, DropOverload, UnconditionalDrop, DnsOverflow, EmptyThenClose, Other,
+        Overloaded, DropOverload, UnconditionalDrop, DnsOverflow, EmptyThenClose, ConnectTimeout, Other,
     }
 }
 
@@ -351,7 +352,7 @@ impl From<&socket::SocketChange> for SocketChange {
             socket::SocketChange::Waited(wait) => Self::Waited((*wait).into()),
             socket::SocketChange::Stalled(stall) => Self::Stalled((*stall).into()),
             socket::SocketChange::Closed(close) => Self::Closed((*close).into()),
-            socket::SocketChange::Found => Self::Found,
+            socket::SocketChange::Found(history) => history.map_or(Self::Found, |history| Self::Older(history.into())),
             socket::SocketChange::Listening => Self::Listening,
             socket::SocketChange::Gone => Self::Gone,
         }
@@ -379,7 +380,8 @@ impl From<SocketChange> for socket::SocketChange {
             SocketChange::Waited(wait) => Self::Waited(wait.into()),
             SocketChange::Stalled(stall) => Self::Stalled(stall.into()),
             SocketChange::Closed(close) => Self::Closed(close.into()),
-            SocketChange::Found => Self::Found,
+            SocketChange::Found => Self::Found(None),
+            SocketChange::Older(history) => Self::Found(Some(history.into())),
             SocketChange::Listening => Self::Listening,
             SocketChange::Gone => Self::Gone,
         }

@@ -57,7 +57,7 @@ fn shed_sockets(inputs: &[TapeInput], seed: u64, announces: bool) -> Vec<TapeInp
         if *is_quiet && announces && may_be_failure(change) {
             *is_quiet = false;
             shed.push(TapeInput::Kernel(KernelEvent::Socket(SocketEvent {
-                change: SocketChange::Found,
+                change: SocketChange::Found(None),
                 ..event.clone()
             })));
         }

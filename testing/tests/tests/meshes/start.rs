@@ -152,8 +152,8 @@ fn list_open_sockets(inputs: &[TapeInput], start: Ktime) -> Vec<SocketEvent> {
         let listed = |change| SocketEvent { at: start, socket, change };
         match event.change {
             SocketChange::Listening => open.insert(socket.cookie, listed(SocketChange::Listening)),
-            SocketChange::Connected { .. } | SocketChange::Accepted { .. } | SocketChange::Found => {
-                open.insert(socket.cookie, listed(SocketChange::Found))
+            SocketChange::Connected { .. } | SocketChange::Accepted { .. } | SocketChange::Found(_) => {
+                open.insert(socket.cookie, listed(SocketChange::Found(None)))
             }
             SocketChange::Closed(_) | SocketChange::Gone => open.remove(&socket.cookie),
             _ => None,

@@ -121,3 +121,13 @@ fn observe_has_the_gap_if_its_filters_name_the_pod_or_no_pod() {
         assert_eq!((codes.contains("over-budget"), codes.contains("events-lost")), (has_gap, false), "{filters}");
     }
 }
+
+#[test]
+fn a_full_socket_table_is_a_gap_only_of_its_pod_and_its_time() {
+    let file = healthy(&[20, 25].map(|second| notice(second, &json!({"untracked": 40}))));
+    let gaps = &ask(&file, "shop/cart")["gaps"];
+    assert!(list_codes(gaps) == "sockets-untracked" && gaps.to_string().contains(" 40 untracked sockets"), "{gaps}");
+    for args in ["data/calm", "shop/cart --since 2026-11-23T10:00:30Z"] {
+        assert_eq!(ask(&file, args)["conclusion"], "clear", "{args}");
+    }
+}

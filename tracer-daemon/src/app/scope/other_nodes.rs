@@ -38,7 +38,7 @@ impl OtherNodes {
                 !engine.has_socket(&event.socket) && self.has_socket(engine.index(), own_node, event)
             }
             KernelEvent::Lookup(lookup) => {
-                let event = SocketEvent { at: lookup.at, socket: lookup.socket, change: SocketChange::Found };
+                let event = SocketEvent { at: lookup.at, socket: lookup.socket, change: SocketChange::Found(None) };
                 self.has_socket(engine.index(), own_node, &event)
             }
             KernelEvent::Dropped(dropped) => self.namespaces.contains(&dropped.netns),

@@ -350,7 +350,7 @@ impl FlowMetrics {
     }
 
     fn count_shedding(&mut self, ShedRecord { at, owner: pod, counts, .. }: &ShedRecord) {
-        let ShedCounts { connects, accepts, failed_connects, error_answers, other_failures, unread } = *counts;
+        let ShedCounts { connects, accepts, failed_connects, error_answers, other_failures, unread, .. } = *counts;
         let sockets = [("connect", connects), ("accept", accepts)];
         let failures = [
             ("failed-connect", failed_connects),

@@ -8,7 +8,7 @@ impl Scene {
     fn leave_out_all_but(&mut self, announced: Socket) {
         let events = std::mem::take(&mut self.lab.wire.events);
         self.changes.extend(events.iter().map(|event| (event.at, Input::Shed(marker(&event.socket, event.at)))));
-        self.emit(announced, SocketChange::Found);
+        self.emit(announced, SocketChange::Found(None));
     }
 }
 

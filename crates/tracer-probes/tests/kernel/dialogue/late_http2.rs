@@ -64,7 +64,7 @@ async fn each_older_socket_gets_its_own_cookie() {
     let (mut trace, mut found) = (Trace::of(&namespace), Vec::new());
     trace.probes.read_open_sockets(&mut found).expect("the open sockets");
     trace.add(found);
-    let sockets = trace.filter(|change| *change == SocketChange::Found);
+    let sockets = trace.filter(|change| matches!(change, SocketChange::Found(_)));
     assert_eq!(sockets.iter().map(|event| event.socket.cookie).collect::<BTreeSet<_>>().len(), 10);
 }
 

@@ -80,6 +80,7 @@ mirror_structs! {
         since_end: u32, crossing: Option<Crossing>,
         #[serde(default, skip_serializing_if = "Option::is_none")] unfinished: Option<Unfinished>
     }
+    History { has_sent: bool, has_received: bool; client: Direction, protocol: Option<Protocol> }
     Wait { requests: u16, is_read: Option<bool>; stage: WaitStage, waited: u32, dialogue: Dialogue }
     Answer { open_requests: u16, is_first: bool; direction: Direction, error: Option<AnswerError>, waited: Option<u32> }
     Stall { unacknowledged: u32, retransmits: u32, heard: u32; lasted: u32, dialogue: Option<Dialogue> }

@@ -24,6 +24,8 @@ pub(in crate::tape) struct ShedLine {
     other_failures: u64,
     #[serde(default, skip_serializing_if = "is_zero")]
     unread: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    untracked: u64,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     doubt: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -37,7 +39,8 @@ fn is_zero(count: &u64) -> bool {
 
 impl From<&ShedEvent> for ShedLine {
     fn from(&ShedEvent { at, netns, cgroup, ip, counts, casts_doubt, hides_peers }: &ShedEvent) -> Self {
-        let ShedCounts { connects, accepts, failed_connects, error_answers, other_failures, unread } = counts;
+        let ShedCounts { connects, accepts, failed_connects, error_answers, other_failures, unread, untracked } =
+            counts;
         Self {
             at: at.0,
             netns: netns.0,
@@ -49,6 +52,7 @@ impl From<&ShedEvent> for ShedLine {
             error_answers,
             other_failures,
             unread,
+            untracked,
             doubt: casts_doubt,
             hides_peers,
         }
@@ -68,6 +72,7 @@ impl From<ShedLine> for ShedEvent {
             error_answers,
             other_failures,
             unread,
+            untracked,
             doubt,
             hides_peers,
         } = line;
@@ -76,7 +81,7 @@ impl From<ShedLine> for ShedEvent {
             netns: NetNs(netns),
             cgroup: CgroupId(cgroup),
             ip,
-            counts: ShedCounts { connects, accepts, failed_connects, error_answers, other_failures, unread },
+            counts: ShedCounts { connects, accepts, failed_connects, error_answers, other_failures, unread, untracked },
             casts_doubt: doubt,
             hides_peers,
         }

@@ -5,9 +5,9 @@ use proptest::prelude::*;
 use std::net::IpAddr;
 use tracer_engine::socket::{
     Answer, AnswerError, ClientHello, Close, ConnectError, ConntrackFull, Crossing, Dialogue, Direction, DropCount,
-    DroppedSegment, FinSender, Handshake, HttpResponse, KernelEvent, Lookup, LookupEvent, LookupResult, MAX_PROTOCOLS,
-    Millis, Payload, Protocol, Reset, ResponseBody, Segment, ShedCounts, ShedEvent, Socket, SocketChange, SocketEvent,
-    SocketOwner, Stall, Transparency, Unfinished, Unreachable, Wait, WaitStage,
+    DroppedSegment, FinSender, Handshake, History, HttpResponse, KernelEvent, Lookup, LookupEvent, LookupResult,
+    MAX_PROTOCOLS, Millis, Payload, Protocol, Reset, ResponseBody, Segment, ShedCounts, ShedEvent, Socket,
+    SocketChange, SocketEvent, SocketOwner, Stall, Transparency, Unfinished, Unreachable, Wait, WaitStage,
 };
 use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, Name, NetNs};
 
@@ -45,6 +45,7 @@ pub(crate) fn drops() -> impl Iterator<Item = KernelEvent> {
             error_answers: 4 * n,
             other_failures: 5 * n,
             unread: 6 * n,
+            untracked: 7 * n,
         };
         let (netns, cgroup, ip) = (NetNs(3), CgroupId(4), [127, 0, 0, 6].into());
         KernelEvent::Shed(ShedEvent {
@@ -151,7 +152,9 @@ pub(crate) fn one_of_each() -> Vec<SocketEvent> {
         ConnectError::Other(71),
     ];
     changes.extend(errors.map(|error| SocketChange::ConnectFailed { since, error, client_isn: Some(8) }));
-    changes.extend([SocketChange::Found, SocketChange::Listening, SocketChange::Gone]);
+    let (client, protocol) = (Direction::Received, Some(Protocol::Http2));
+    changes.push(SocketChange::Found(Some(History { client, protocol, has_sent: true, has_received: false })));
+    changes.extend([SocketChange::Found(None), SocketChange::Listening, SocketChange::Gone]);
     let bodies = [
         None,
         Some(ResponseBody::UpstreamConnectionFailure),

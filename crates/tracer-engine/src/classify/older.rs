@@ -1,0 +1,95 @@
+//! Finds the route of a connection that is older than the probes (`docs/classification.md#start`).
+//!
+//! Its failed requests have records of their own. So its verdict names the route, and never stands for a success.
+
+use super::candidates::{CandidateOutcome, Candidates, Deviation};
+use crate::flow::FlowView;
+use crate::record::{EvidenceKind, EvidenceLine, LegKind};
+use crate::socket::Protocol;
+use smallvec::SmallVec;
+use tracer_istio::mesh::index::{AddressOwner, Index};
+use tracer_istio::net::{Ktime, Name};
+use tracer_istio::verdict::Class;
+use tracer_istio::walk::outcome::{ArrivalEnd, ClientBytes, MaybeKnown};
+
+/// An older connection that has carried payload, and has stayed open for longer than a rejection takes.
+#[derive(Debug)]
+pub(super) struct LastingConnection {
+    protocol: Option<Protocol>,
+    /// The name of the Service whose cluster IP the client called, if no request has shown its Host.
+    likely_host: Option<Name>,
+}
+
+/// Returns whether the flow was open before the probes followed it.
+pub(super) fn is_older(flow: &FlowView<'_>) -> bool {
+    flow.is_adopted() && flow.root.established_at().is_none()
+}
+
+pub(super) fn find_protocol(flow: &FlowView<'_>) -> Option<Protocol> {
+    flow.primary_socket()?.history?.protocol
+}
+
+/// Returns the first bytes that a later segment implies.
+pub(super) fn infer_first_bytes(flow: &FlowView<'_>) -> ClientBytes {
+    match find_protocol(flow) {
+        Some(Protocol::Tls) => ClientBytes::Tls { sni: MaybeKnown::Unknown, alpn: SmallVec::new() },
+        Some(Protocol::Opaque) | None => ClientBytes::Unknown,
+        Some(http) => ClientBytes::Http { http2: http == Protocol::Http2, host: MaybeKnown::Unknown },
+    }
+}
+
+impl LastingConnection {
+    /// `settled` is the time by which a proxy has closed every older connection that it rejects.
+    pub(super) fn find(index: &Index, flow: &FlowView<'_>, settled: Ktime, now: Ktime) -> Option<Self> {
+        let root = Some(flow.root).filter(|_| is_older(flow))?;
+        let is_used = root.has_server_payload() || root.is_open() && root.has_client_payload();
+        let called = root.client.as_ref().filter(|_| root.first_from_client().is_none());
+        let service = called.and_then(|client| match index.address_owner(client.socket.remote.ip, now) {
+            AddressOwner::Service(service) => Some(service),
+            _ => None,
+        });
+        (is_used && root.closed_at().unwrap_or(now) >= settled)
+            .then(|| Self { protocol: find_protocol(flow), likely_host: service.map(|own| own.hostname.clone()) })
+    }
+
+    /// Keeps the candidates that fit, unless all of them are rejections: the connection may be older than the facts too.
+    pub(super) fn narrow(&self, remaining: &mut Candidates<'_>) {
+        let mut fitting: Candidates<'_> = remaining.iter().copied().filter(|own| self.can_last(own)).collect();
+        if fitting.iter().any(|own| self.has_likely_host(own)) {
+            fitting.retain(|own| !is_http(own) || self.has_likely_host(own));
+        }
+        if fitting.iter().any(|own| own.reason().class() != Class::Rejected) {
+            *remaining = fitting;
+        }
+    }
+
+    pub(super) fn describe(&self, remaining: &Candidates<'_>) -> EvidenceLine {
+        const OLDER: &str = "the connection is older than the daemon, and has carried data";
+        let has_one_host = remaining.iter().any(is_http) && remaining.iter().all(|own| self.has_likely_host(own));
+        let text = match self.likely_host.as_ref().filter(|_| has_one_host) {
+            Some(host) => format!("{OLDER}; its Host is taken to be {host}").into(),
+            None => OLDER.into(),
+        };
+        EvidenceLine { kind: EvidenceKind::Unconfirmed, leg: LegKind::App, text }
+    }
+
+    fn can_last(&self, candidate: &CandidateOutcome<'_>) -> bool {
+        // A proxy that parses HTTP answers with an error, and keeps the connection.
+        let is_closed =
+            [ArrivalEnd::NoFilterChain, ArrivalEnd::PolicyDenied].iter().any(|end| candidate.ends_with(*end));
+        let is_answered = is_http(candidate) && (candidate.outcome.path.http_chain || !is_closed);
+        match candidate.deviation {
+            Deviation::None => candidate.reason().class() != Class::Rejected || is_answered,
+            Deviation::AppMtls => self.protocol == Some(Protocol::Tls),
+            _ => false,
+        }
+    }
+
+    fn has_likely_host(&self, candidate: &CandidateOutcome<'_>) -> bool {
+        matches!(&candidate.outcome.sends, ClientBytes::Http { host: MaybeKnown::Known(host @ Some(_)), .. } if *host == self.likely_host)
+    }
+}
+
+fn is_http(candidate: &CandidateOutcome<'_>) -> bool {
+    matches!(candidate.outcome.sends, ClientBytes::Http { .. })
+}

@@ -1,0 +1,95 @@
+//! Connections that are older than the daemon.
+
+use super::{CLIENT, PLAIN, SECOND, SERVER, Scene, VIP, candidates, count};
+use crate::lab::{Cluster, Lab, endpoint, flows};
+use crate::wire::{Connection, payloads};
+use tracer_engine::record::{EvidenceKind, FlowRecord};
+use tracer_engine::socket::{
+    Answer, AnswerError, Direction, History, Payload, Protocol, ResponseBody, Socket, SocketChange,
+};
+use tracer_istio::mesh::facts::MtlsMode;
+use tracer_istio::verdict::{Basis, Class, Reason};
+
+const USED: History = History { client: Direction::Sent, protocol: None, has_sent: true, has_received: true };
+
+/// Returns a scene in which the probes find the client's socket of an open connection.
+fn find(mode: MtlsMode, client: &str, to: &str, history: History) -> (Scene, Connection) {
+    let cluster = Cluster::new(&["istio-system", "shop"]).sidecar(CLIENT, "10.244.1.10").sidecar(SERVER, "10.244.1.20");
+    let ports = [("http", 80, 8080), ("tcp", 50_051, 50_051)];
+    let cluster = cluster.plain(PLAIN, "10.244.1.30").vip("shop/web", "10.96.0.5", &[("web-0", "10.244.1.20")], &ports);
+    let mut scene = Scene { lab: Lab::new(cluster.mtls(mode)), changes: Vec::new() };
+    let connection = scene.lab.connect(client, to);
+    scene.lab.wire.events.clear();
+    scene.lab.wire.advance(60 * SECOND);
+    scene.emit(connection.client, SocketChange::Found(Some(history)));
+    (scene, connection)
+}
+
+fn only_flow(scene: &Scene) -> FlowRecord {
+    let records = scene.records(&[CLIENT, PLAIN, SERVER]);
+    let [flow] = flows(&records)[..] else { panic!("{records:#?}") };
+    flow.clone()
+}
+
+#[test]
+fn a_used_connection_gets_the_class_of_its_route_and_shows_no_success() {
+    for (mode, client, to, protocol, class) in [
+        (MtlsMode::Strict, CLIENT, VIP, None, Class::MeshRouted),
+        (MtlsMode::Strict, CLIENT, VIP, Some(Protocol::Http2), Class::MeshRouted),
+        (MtlsMode::Permissive, CLIENT, VIP, Some(Protocol::Http2), Class::MeshRouted),
+        (MtlsMode::Permissive, CLIENT, "10.244.1.20:7000", None, Class::Unmeshed),
+        (MtlsMode::Strict, CLIENT, "10.96.0.5:50051", None, Class::OpaqueTcp),
+        (MtlsMode::Permissive, PLAIN, VIP, None, Class::Unmeshed),
+        (MtlsMode::Strict, PLAIN, VIP, Some(Protocol::Tls), Reason::AppMtls.class()),
+    ] {
+        let flow = only_flow(&find(mode, client, to, History { protocol, ..USED }).0);
+        assert_eq!((flow.verdict.class, flow.verdict.basis), (class, Basis::Predicted), "{flow:#?}");
+        assert!(flow.evidence.iter().any(|line| line.kind == EvidenceKind::NoSuccess), "{flow:#?}");
+    }
+}
+
+#[test]
+fn a_rejection_stays_a_candidate_unless_the_socket_rules_it_out() {
+    let (silent, grpc) =
+        (History { has_sent: false, has_received: false, ..USED }, History { protocol: Some(Protocol::Http2), ..USED });
+    for (client, to, history) in [(CLIENT, VIP, silent), (CLIENT, "10.244.1.20:80", grpc), (PLAIN, VIP, USED)] {
+        let flow = only_flow(&find(MtlsMode::Strict, client, to, history).0);
+        assert_eq!(flow.verdict.class, Class::Undetermined, "{flow:#?}");
+        assert!(candidates(&flow).contains(&Reason::PlaintextToStrict), "{flow:#?}");
+    }
+}
+
+#[test]
+fn the_host_of_the_next_request_explains_its_failure() {
+    for pause in [0, 60] {
+        let (mut scene, connection) = find(MtlsMode::Strict, CLIENT, VIP, USED);
+        scene.lab.wire.advance(pause * SECOND);
+        let (direction, payload) = (Direction::Sent, payloads::http("public.example"));
+        scene.emit(connection.client, SocketChange::FirstBytes { direction, payload });
+        scene.answer(
+            &connection,
+            &payloads::response(503, Some(false), Some(ResponseBody::UpstreamConnectError)),
+            false,
+        );
+        let failure = scene.only_failure(&[CLIENT]);
+        assert_eq!((failure.verdict.reason, count(&failure)), (Some(Reason::PlaintextToStrict), 1));
+    }
+}
+
+#[test]
+fn counts_what_a_sidecar_denies_to_an_outside_client() {
+    let (mut scene, connection) = find(MtlsMode::Permissive, SERVER, VIP, USED);
+    scene.lab.wire.events.clear();
+    let socket =
+        Socket { local: endpoint("10.244.1.20:15006"), remote: endpoint("203.0.113.9:40000"), ..connection.client };
+    let history = History { client: Direction::Received, protocol: Some(Protocol::Http1), ..USED };
+    scene.emit(socket, SocketChange::Found(Some(history)));
+    scene.lab.wire.advance(60 * SECOND);
+    let Payload::HttpResponse(head) = payloads::response(403, Some(false), Some(ResponseBody::AccessDenied)) else {
+        panic!()
+    };
+    let error = Some(AnswerError::Response { head, grpc_status: None });
+    let answer = Answer { direction: Direction::Sent, error, waited: None, open_requests: 1, is_first: false };
+    scene.emit(socket, SocketChange::Answered(answer));
+    assert_eq!(scene.only_failure(&[SERVER]).verdict.reason, Some(Reason::AuthorizationDenied));
+}
