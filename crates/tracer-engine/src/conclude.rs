@@ -7,7 +7,7 @@ use crate::flow::{FlowTable, FlowView, LegKey, ReportedVerdict};
 use crate::network_policy::{self, PolicyJudge};
 use crate::proxy_logs::add_proxy_logs;
 use crate::record::{Attribution, EvidenceKind, EvidenceLine, FlowEnd, FlowId, FlowRecord, LegKind, Record};
-use crate::{Engine, ambient, emit_end};
+use crate::{Engine, ambient, emit_end, stale_address};
 use std::net::Ipv4Addr;
 use std::ops::ControlFlow::{self, Break, Continue};
 use tracer_istio::former_endpoints::FormerEndpoints;
@@ -83,6 +83,8 @@ const STEPS: &[(Step, &[Occasion])] = {
         // A `TunnelDenial` needs the first bytes, an `UnmatchedSyn` has none, and a `Failure` leaves the route to its
         // flow's record.
         (OnRecord(explain_unread_payload), &[Due, Drain]),
+        // The other occasions have no call of a client's sidecar.
+        (OnRecord(|pass, record| stale_address::judge(pass.index, record)), &[Due, Drain, Failure]),
         // The other occasions always have a reason, or are no rejection.
         (OnRecord(|pass, record| add_proxy_logs(pass.index, record)), &[Due, Drain, Failure]),
     ]

@@ -27,6 +27,7 @@ mod network_policy;
 mod proxy_logs;
 mod shedding;
 mod sidecar_address;
+mod stale_address;
 mod writer;
 
 pub use network_policy::UnenforcedPolicies;

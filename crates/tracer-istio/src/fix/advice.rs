@@ -118,6 +118,7 @@ pub(super) fn describe_case(
         (_, Some(C::DestinationRuleDisable | C::DestinationRule)) => policies::describe_destination_rule(&context),
         (_, Some(C::MixedHeadlessEndpoints | C::EndpointWithoutLabel)) => policies::describe_unlabelled_pods(&context),
         (R::NoHealthyUpstream, None) => routes::describe_missing_endpoints(&context),
+        (R::MtlsNotTerminated | R::IdentityMismatch | R::StalePodIp, None) => routes::describe_old_address(&context),
         (R::TimedOut, None) => routes::describe_closed_port(&context),
         (R::AuthorizationDenied, _) | (R::AmbientPolicyDenied, None) => {
             denials::describe_denial(&context, knows_request)

@@ -435,7 +435,7 @@ reasons! {
         confirm ["kubectl get networkpolicy -A", "kubectl get pods -A --show-labels", "kubectl get namespaces --show-labels"], fix Admitted;
     StalePodIp = "stale-pod-ip": Rejected, Runtime, Observed, alerts [Unanswered], traits [DepartedPod, OutsideIstio]
         "The destination IP belonged to a pod that no longer exists."
-        "Make the client resolve the address again: refresh its cached peers or DNS entries, and connect by name instead of IP."
+        "Restart the client, so that it resolves the name again; to prevent this, call a Service with a cluster IP, or give nginx a `resolver` and a variable in `proxy_pass`."
         log "Source: as for `unreachable`, `timed-out` or `refused`, on `PassthroughCluster`. If the proxy is out of date: `503 URX,UF` on `outbound|PORT||SERVICE`, with the deleted pod as upstream host.",
         confirm [IP_OWNER, SLICES, STOPPED_PODS, PROXY_STATUS];
     SidecarAddressDialled = "sidecar-address-dialled": Rejected, Runtime, Predicted, alerts [Rejected], traits [WorkingRoute, Lasting, OutsideIstio]

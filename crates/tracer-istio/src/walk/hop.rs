@@ -14,7 +14,7 @@ use super::outcome::{
 use super::{ambient, causes, caveats, findings, gateway, hop_steps, left_out, network_policy, unsimulated};
 use crate::mesh::facts::{Enrolment, Pod};
 use crate::mesh::gateway_api::HostRoutes;
-use crate::mesh::index::{AddressOwner, ServiceEndpoint, TlsModeLabel};
+use crate::mesh::index::{AddressOwner, ServiceEndpoint, TlsModeLabel, UnknownReason};
 use crate::mesh::network_policy::WireCheck;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::xds::client_tls::{ClientTlsChoice, HopEncryption};
@@ -272,6 +272,11 @@ pub(super) fn destination_endpoints<'a>(
             }
         }
         AddressOwner::Pod(pod) => vec![endpoint(to, Some(pod))],
+        // For an observed flow, the pod may be newer than the facts, and the evidence decides.
+        AddressOwner::Unknown(UnknownReason::PodNotSeenYet) if context.call.request.is_some() => {
+            let is_stale = cluster.is_some_and(|(_, own, _)| context.index.is_headless_without(own.service, to.ip));
+            vec![HopEndpoint { unreachable: is_stale.then_some(Reason::StalePodIp), ..endpoint(to, None) }]
+        }
         AddressOwner::External | AddressOwner::Unknown(_) => vec![endpoint(to, None)],
     }
 }

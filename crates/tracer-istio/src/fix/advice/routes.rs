@@ -12,8 +12,8 @@ use crate::mesh::proxy_scope::{ProxyScope, is_discovered};
 use crate::mesh::registry::RegistryService;
 use crate::mesh::xds::inbound::{DeclaringObject, find_inbound_port};
 use crate::net::{Name, OUTBOUND_PORT};
-use crate::verdict::{Cause, Reason};
-use crate::walk::outcome::ClientBytes;
+use crate::verdict::{Cause, Reason, reason_text};
+use crate::walk::outcome::{ClientBytes, HopTarget};
 
 /// The largest number of Services that a text names.
 const MAX_NAMED_SERVICES: usize = 3;
@@ -279,4 +279,19 @@ pub(super) fn describe_missing_endpoints(context: &FixContext<'_>) -> Option<Cas
         return None;
     };
     Some(CaseTexts { explanation: Some(explanation), remedy: Some(remedy), ..CaseTexts::default() })
+}
+
+/// Describes a call by the name of a headless Service to an address that it no longer has. Another pod may have got it.
+pub(super) fn describe_old_address(context: &FixContext<'_>) -> Option<CaseTexts> {
+    let (hop, ip) = (context.outcome.path.hop.as_ref()?, context.call.to.ip);
+    let service = context.index.services_named(&hop.cluster.as_ref()?.host).first()?;
+    (hop.to == HopTarget::OriginalDst(context.call.to) && context.index.is_headless_without(service, ip)).then(|| CaseTexts {
+        explanation: Some(format!(
+            "{ip} is no endpoint of the headless {}, so the client probably holds the address of a replaced pod. Its \
+             connection to the sidecar stays open, so it never resolves the name again.",
+            service.display_name()
+        )),
+        remedy: Some(reason_text(Reason::StalePodIp, None).remedy.to_owned()),
+        ..CaseTexts::default()
+    })
 }

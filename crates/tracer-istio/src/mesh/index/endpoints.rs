@@ -133,6 +133,11 @@ impl Index {
         self.services_with_endpoint(ip).chain(in_entries)
     }
 
+    /// Returns whether this is a headless Service whose name does not resolve to `ip`.
+    pub(crate) fn is_headless_without(&self, service: &RegistryService, ip: IpAddr) -> bool {
+        service.is_headless() && self.services_with_endpoint(ip).all(|(own, ..)| own.key != service.key)
+    }
+
     /// Returns the ports of all Services that have `ip` in their EndpointSlices. The `u16` is the port number at this
     /// endpoint.
     pub fn services_with_endpoint<'a>(

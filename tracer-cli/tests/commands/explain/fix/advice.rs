@@ -249,3 +249,20 @@ spec:
     let answer: Value = serde_json::from_slice(&output.stdout).expect("JSON");
     assert_texts(&answer, "findings", &["init-container", "native sidecar"], &["proxy-uid", "runAsUser"]);
 }
+
+#[test]
+fn an_old_address_of_a_headless_service_is_no_reason_to_turn_tls_off() {
+    let node =
+        json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n"}, "spec": {"podCIDRs": ["10.1.0.0/24"]}});
+    let stock = service("stock", "None", "stock", &[("grpc", 9090)]);
+    let cluster =
+        TestCluster::strict([node, stock, pod("stock-0", 10, &[]), pod("web-0", 20, &[]), plain_pod("job-0", 30, &[])]);
+    let ask = |to| cluster.answer(&json!({"from": "app/web-0", "to": to, "send": "grpc", "host": "stock:9090"}));
+    for (to, reason) in [("10.1.0.99:9090", "stale-pod-ip"), ("10.1.0.30:9090", "mtls-not-terminated")] {
+        let answer = ask(to);
+        assert_eq!(answer["reason"], reason);
+        assert_texts(&answer, "explanation", &["Service app/stock", "never resolves"], &[]);
+        assert_texts(&answer, "remedy", &["cluster IP"], &["TLS"]);
+    }
+    assert_eq!(ask("10.1.0.10:9090")["reason"], "host-matched");
+}
