@@ -50,6 +50,7 @@
   expect: no-answer/request-unread
 
 - name: frozen-tcp-server
+  no_old_connection: the failing client opens a new connection
   server: {pod: {shareProcessNamespace: true, terminationGracePeriodSeconds: 5}}
   steps: [call 1x/freeze, sleep 1, talk -timeout=3s 3xquery]
   reproduced: failed=3
@@ -84,6 +85,7 @@
 
 # The server's sidecar cannot reach istiod, so its certificate expires. The certificate lives 45 s instead of 24 hours.
 - name: certificate-expired
+  no_old_connection: the fault precedes the first connection
   server: {annotations: {proxy.istio.io/config: "proxyMetadata: {SECRET_TTL: 45s}"}}
   steps: [cut-off-istiod server, sleep 50, call 10x/]
   written_by: source-proxy
@@ -183,6 +185,7 @@
 # Envoy closes an idle TCP connection, and the application finds out with its next query. The timeout is 5 s instead of
 # the default of one hour.
 - name: proxy-idle-timeout
+  no_old_connection: the timeout ends the connection while the daemons restart
   objects: [{kind: DestinationRule, spec: {trafficPolicy: {connectionPool: {tcp: {idleTimeout: 5s}}}}}]
   steps: [talk 3xquery 8s 3xquery 8s 3xquery]
   reproduced: on_later_request=[1-9]
@@ -228,6 +231,7 @@
 
 # The application listens on 127.0.0.1 only.
 - name: bound-to-localhost
+  no_old_connection: the fault precedes the first connection
   server: {args: [serve, -bind=127.0.0.1]}
   steps: [call 10x/]
   written_by: destination-proxy
@@ -236,6 +240,7 @@
 
 # The client calls as soon as it starts, before its classic sidecar listens.
 - name: sidecar-not-ready
+  no_old_connection: the fault precedes the first connection
   client: {args: [call, -stay, -gap=500ms, 20x/], annotations: {sidecar.istio.io/nativeSidecar: "false"}}
   steps: [read-client-log]
   reproduced: connection refused
@@ -243,6 +248,7 @@
 
 # A DestinationRule disables TLS for a STRICT server.
 - name: mtls-mismatch
+  no_old_connection: the fault precedes the first connection
   objects: [{kind: DestinationRule, spec: {trafficPolicy: {tls: {mode: DISABLE}}}}]
   steps: [call 10x/]
   written_by: source-proxy
@@ -338,12 +344,14 @@
 
 # The client calls one Service by its right name, and then by a misspelt name.
 - name: dns-misspelt
+  no_old_connection: a failed look-up precedes its connection
   steps: [call -dns=server 3x/, call -dns=sevrer -gap=500ms 10x/]
   reproduced: "lookup sevrer.* no such host"
   expect: dns-name-not-found/service-missing
 
 # The sidecar's DNS proxy forwards the misspelt name. Each look-up must count once, whichever resolver makes it.
 - name: dns-proxy
+  no_old_connection: a failed look-up precedes its connection
   client: &dns-proxy {annotations: {proxy.istio.io/config: 'proxyMetadata: {ISTIO_META_DNS_CAPTURE: "true"}'}}
   steps:
   - lookup -with=go 2xserver 2xkube-dns.kube-system 3xsevrer
@@ -354,6 +362,7 @@
 
 # The DNS proxy cannot send to its own server.
 - name: dns-servfail
+  no_old_connection: a failed look-up precedes its connection
   client: *dns-proxy
   steps:
   - iptables client -A OUTPUT -p udp --dport 53 -m owner --uid-owner 1337 -j DROP
@@ -365,6 +374,7 @@
 
 # The client leaves out the namespace. It asks over TCP, which its sidecar forwards.
 - name: dns-other-namespace
+  no_old_connection: a failed look-up precedes its connection
   client:
     pod:
       dnsConfig:
@@ -377,6 +387,7 @@
 
 # A headless Service selects no pod, until its selector is corrected.
 - name: dns-headless
+  no_old_connection: a failed look-up precedes its connection
   objects: [{kind: Service, name: peers, spec: {clusterIP: None, selector: {app: nothing}, ports: [{name: tcp, port: 7483}]}}]
   steps:
   - lookup -with=musl 5xpeers
@@ -388,6 +399,7 @@
   expect: dns-name-not-found/no-ready-pod
 
 - name: dns-outside-name
+  no_old_connection: a failed look-up precedes its connection
   steps:
   - lookup -with=go 3xapi.example.test
   - lookup -with=glibc 3xapi.example.test
@@ -397,6 +409,7 @@
 
 # A NetworkPolicy admits only TCP. The lab's network plugin enforces no policy, so a rule in the pod drops the answers.
 - name: dns-denied
+  no_old_connection: a failed look-up precedes its connection
   objects:
   - kind: NetworkPolicy
     spec: {podSelector: {matchLabels: {app: client}}, policyTypes: [Egress], egress: [{ports: [{protocol: TCP}]}]}
@@ -410,6 +423,7 @@
 
 # A DestinationRule makes the client's sidecar use TLS, but the server has no sidecar and speaks plain HTTP.
 - name: tls-to-plaintext-port
+  no_old_connection: the fault precedes the first connection
   server: &without-sidecar {labels: {sidecar.istio.io/inject: "false"}}
   objects: &originating [{kind: DestinationRule, spec: {trafficPolicy: {tls: {mode: SIMPLE, insecureSkipVerify: true}}}}]
   steps: [call 10x/]
@@ -419,6 +433,7 @@
 
 # The client uses TLS, and a DestinationRule makes its sidecar add TLS again.
 - name: tls-in-tls
+  no_old_connection: the fault precedes the first connection
   server: *without-sidecar
   objects: *originating
   steps: [call -tls 10x/]
@@ -515,6 +530,7 @@
 
 # The client's sidecar buffers bodies of up to three bytes.
 - name: body-too-large
+  no_old_connection: the fault precedes the first connection
   objects:
   - kind: EnvoyFilter
     spec:
@@ -536,6 +552,7 @@
 
 # A filter of the client's sidecar refuses requests without an Origin.
 - name: filter-answers
+  no_old_connection: the fault precedes the first connection
   objects:
   - kind: EnvoyFilter
     spec:
@@ -564,12 +581,14 @@
 
 # A client with a sidecar speaks HTTP/1.0. Its sidecar passes that on in plaintext, and the server is STRICT.
 - name: http-1-0
+  no_old_connection: the failing client opens a new connection
   steps: [call -http10 5x/]
   reproduced: filter_chain_not_found
   expect: plaintext-to-strict/http-1-0
 
 # A DestinationRule adds TLS for only the plaintext port. The commands of `why` repair that.
 - name: tls-to-one-plaintext-port
+  no_old_connection: the fault precedes the first connection
   server: *without-sidecar
   objects: [{kind: DestinationRule, spec: {trafficPolicy: {portLevelSettings: [{port: {number: 7481}, tls: {mode: SIMPLE, insecureSkipVerify: true}}]}}}]
   steps: [call 5x/, paste-fix client, call 5x/]
@@ -579,6 +598,7 @@
 
 # The application itself sends TLS, and the Service leads it to the server's plaintext port.
 - name: own-tls-to-plaintext-port
+  no_old_connection: the fault precedes the first connection
   server: *without-sidecar
   steps:
   - 'kubectl patch service server --type=json --patch=[{"op":"replace","path":"/spec/ports/3/targetPort","value":7481}]'
@@ -589,6 +609,7 @@
 
 # The client's sidecar adds TLS, and trusts only the mesh's root. The server's certificate is self-signed.
 - name: server-certificate-refused
+  no_old_connection: the fault precedes the first connection
   server: *without-sidecar
   objects: [{kind: DestinationRule, spec: {trafficPolicy: {tls: {mode: SIMPLE, caCertificates: /var/run/secrets/istio/root-cert.pem}}}}]
   steps:
@@ -628,6 +649,7 @@
 
 # The client sends a Host that no VirtualService of the gateway has.
 - name: gateway-unknown-host
+  no_old_connection: the failing client opens a new connection
   gateway: {named_for: [www.@HOST@, client, gateway], response: 404 NR}
   objects: *routed
   steps: [call -host=@HOST@ 3x/, call -host=www.@HOST@ 10x/]
@@ -637,6 +659,7 @@
 
 # The VirtualService misspells the name of its Gateway. The commands of `why` repair that.
 - name: gateway-route-not-bound
+  no_old_connection: the fault precedes the first connection
   gateway: {named_for: *everywhere, response: 404 NR, path: VirtualService}
   objects: [{kind: VirtualService, spec: {gateways: [shopp], http: [{route: *to-server}]}}]
   steps: [call -host=@HOST@ -fresh 5x/, paste-fix @HOST@, call -host=@HOST@ -fresh 5x/]
@@ -646,6 +669,7 @@
 
 # The route names the pod's port instead of the Service's. The commands of `why` repair that.
 - name: gateway-backend-missing
+  no_old_connection: the fault precedes the first connection
   gateway: {named_for: *everywhere, response: 503 NC, path: VirtualService}
   objects: *routed
   steps:
@@ -660,6 +684,7 @@
 
 # The route names a subset that no DestinationRule has. The client uses TLS, so the answers cannot be read.
 - name: gateway-tls-backend-missing
+  no_old_connection: the fault precedes the first connection
   gateway: {named_for: *everywhere, path: VirtualService}
   objects: [{kind: VirtualService, spec: {http: [{route: [{destination: {host: server, port: {number: 7481}, subset: v1}}]}]}}]
   steps: [call -host=@HOST@ -tls -fresh 5x/]
@@ -669,6 +694,7 @@
 
 # The server behind a gateway listens on 127.0.0.1 only.
 - name: gateway-server-refuses
+  no_old_connection: the fault precedes the first connection
   server: {args: [serve, -bind=127.0.0.1]}
   gateway: {named_for: *everywhere, response: 503 UF}
   objects: *routed
@@ -700,6 +726,7 @@
 
 # The credentialName of one host names no Secret. The gateway's other host works.
 - name: gateway-missing-secret
+  no_old_connection: the failing client opens a new connection
   gateway:
     servers: [{port: {number: 443, name: https-pay, protocol: HTTPS}, hosts: [./pay.@HOST@], tls: {mode: SIMPLE, credentialName: pay}}]
     named_for: [pay.@HOST@, client, gateway, server]
@@ -711,6 +738,7 @@
 
 # No server of the gateway has the client's server name.
 - name: gateway-unknown-server-name
+  no_old_connection: the failing client opens a new connection
   gateway: {named_for: [www.@HOST@, client, gateway]}
   objects: *routed
   steps: [call -host=@HOST@ -tls 3x/, call -host=www.@HOST@ -tls 10x/]
@@ -719,6 +747,7 @@
 
 # The gateway's Service has a port for which no Gateway has a server.
 - name: gateway-refused-port
+  no_old_connection: the failing client opens a new connection
   gateway: {named_for: [client, gateway]}
   objects: *routed
   steps: [call -host=@HOST@ 3x/, call -host=@HOST@ -port=81 5x/]
@@ -727,6 +756,7 @@
 
 # A client of the gateway speaks HTTP/1.0, which Envoy refuses by default.
 - name: gateway-http-1-0
+  no_old_connection: the failing client opens a new connection
   gateway: {named_for: *everywhere, response: 426 DPE}
   objects: *routed
   steps: [call -host=@HOST@ 3x/, call -host=@HOST@ -http10 10x/, call -host=@HOST@ 3x/]

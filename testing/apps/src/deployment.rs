@@ -125,7 +125,7 @@ impl<'a> AppDeployment<'a> {
         let question = json!({ "namespace": self.namespace, "workload": workload, "since": since.to_string(), "until": clock::wall().to_string() });
         self.write(&format!("{moment}/{QUESTION_FILE}"), &format!("{question}\n"))?;
         let time = self.started_ktime..=clock::ktime().0;
-        self.tape_parts.push(TapePart { name, namespace: self.namespace.clone(), time });
+        self.tape_parts.push(TapePart { name, namespaces: vec![self.namespace.clone()], life: 0, time });
         Ok(())
     }
 

@@ -28,6 +28,7 @@ import (
 type plan struct {
 	*flag.FlagSet
 	gap, jitter, limit, timeout *time.Duration
+	hold                        *string
 
 	sync.Mutex
 	ok, failedFirst, failedLater int
@@ -43,6 +44,7 @@ func newPlan(name string) *plan {
 		jitter:   flags.Duration("jitter", 1, "a random addition to the pause"),
 		limit:    flags.Duration("limit", 60*time.Second, "start no request after this time"),
 		timeout:  flags.Duration("timeout", 12*time.Second, "the time limit of one request"),
+		hold:     flags.String("hold", "", "after the first success, keep the connection idle until this file exists"),
 		failures: map[string]int{},
 	}
 }
@@ -50,6 +52,7 @@ func newPlan(name string) *plan {
 // follow runs the steps. `send` returns "" for a success, and whether it used a connection that had been used before.
 func (p *plan) follow(send func(path string) (failure string, reused bool)) {
 	end := time.Now().Add(*p.limit)
+	mustHold := *p.hold != ""
 	for _, step := range p.Args() {
 		if pause, err := time.ParseDuration(step); err == nil {
 			time.Sleep(pause)
@@ -59,10 +62,35 @@ func (p *plan) follow(send func(path string) (failure string, reused bool)) {
 		count, err := strconv.Atoi(text)
 		must(err)
 		for ; count > 0 && time.Now().Before(end); count-- {
-			p.note(send(path))
+			if mustHold {
+				p.connectAndHold(send, path)
+				mustHold, end = false, time.Now().Add(*p.limit)
+			} else {
+				p.note(send(path))
+			}
 			time.Sleep(*p.gap + rand.N(*p.jitter))
 		}
 	}
+}
+
+// connectAndHold repeats a request until it succeeds, and waits for the file of -hold. The failures until then do not
+// count, because they precede the daemon.
+func (p *plan) connectAndHold(send func(path string) (failure string, reused bool), path string) {
+	for tries := 1; ; tries++ {
+		if failure, _ := send(path); failure == "" {
+			break
+		} else if tries == 30 {
+			log.Fatalf("cannot hold a working connection: %s", failure)
+		}
+		time.Sleep(*p.gap)
+	}
+	p.note("", false)
+	for end := time.Now().Add(10 * time.Minute); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
+		if _, err := os.Stat(*p.hold); err == nil {
+			return
+		}
+	}
+	log.Fatalf("gave up waiting for %s", *p.hold)
 }
 
 var addresses = regexp.MustCompile(`Post "[^"]*": |[0-9.]+:[0-9]+(->)?`)

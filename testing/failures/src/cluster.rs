@@ -74,20 +74,28 @@ impl<'w> TestCluster<'w> {
 
     /// Chooses the build of mesh-tracer for `replace_daemons`.
     pub fn copy_program(&self, built: &Path) -> Result<()> {
-        shell::run(Command::new("strip").arg("-o").arg(self.programs().join(TRACER)).arg(built))
+        // Running daemons keep the file that they have mounted.
+        let next = self.programs().join("next");
+        shell::run(Command::new("strip").arg("-o").arg(&next).arg(built))?;
+        fs::rename(next, self.programs().join(TRACER)).context("cannot replace the daemons' program")
     }
 
     /// Restarts the daemons with the program of this checkout, and waits until they are ready.
     pub fn replace_daemons(&self, has_tapes: bool) -> Result<()> {
+        self.restart_daemons(has_tapes.then_some(0))
+    }
+
+    /// Does the same in a run with several restarts. With the number of their `life`, the new daemons write tapes.
+    pub fn restart_daemons(&self, life: Option<usize>) -> Result<()> {
         let kubectl = self.kubectl.in_namespace(TRACER);
         let get = ["get", "daemonset", TRACER, "--output=jsonpath={.spec.template.spec.containers[0].args}"];
         let mut args: Vec<String> = serde_json::from_str(&kubectl.run(&get)?)?;
         args.retain(|arg| !arg.starts_with("--tape="));
-        args.extend(has_tapes.then(|| "--tape=/tapes/$(NODE_NAME).tape".to_owned()));
+        args.extend(life.map(|life| format!("--tape=/tapes/$(NODE_NAME)-{life}.tape")));
         let patch = json!({ "spec": {
             "updateStrategy": { "rollingUpdate": { "maxUnavailable": "100%" } },
             "template": {
-                "metadata": { "annotations": { "failure-tests": self.suffix } },
+                "metadata": { "annotations": { "failure-tests": clock::wall().to_string() } },
                 "spec": {
                     "containers": [{ "name": TRACER, "args": args, "volumeMounts": [
                         { "name": "program", "mountPath": "/mesh-tracer", "readOnly": true },

@@ -4,6 +4,7 @@
 pub mod client_log;
 pub mod cluster;
 pub mod grade;
+pub mod late_daemons;
 mod node_agents;
 pub mod scenario;
 pub mod tapes;

@@ -4,10 +4,11 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use clap::Parser;
 use tracer_failure_tests::client_log::CLIENT_OUTPUT;
 use tracer_failure_tests::cluster::{self, TestCluster, run_in_lanes};
+use tracer_failure_tests::late_daemons::{BatchMember, run_batch};
 use tracer_failure_tests::trial::{Trial, copy_programs};
 use tracer_failure_tests::{grade, scenario, tapes};
 use tracer_harness::shell;
@@ -30,6 +31,9 @@ struct Options {
     /// Put the client and the server on the same node
     #[arg(long)]
     same_node: bool,
+    /// Restart the daemons when the clients have connected, once for each batch of --lanes scenarios
+    #[arg(long, conflicts_with_all = ["ambient", "keep_daemons", "keep_tapes"])]
+    late_daemons: bool,
     /// Run the scenario `healthy-rollouts` for this many seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     healthy: u32,
@@ -68,22 +72,39 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
             println!("not run {}: this machine's cgroup2 cannot limit the memory of a pod", scenario.name);
         }
     }
+    for scenario in scenarios.extract_if(.., |own| options.late_daemons && own.no_old_connection.is_some()) {
+        println!("not applicable {}: {}", scenario.name, scenario.no_old_connection.unwrap_or_default());
+    }
+    ensure!(!scenarios.is_empty(), "none of these scenarios can run");
     let has_tapes = options.tapes || options.keep_tapes;
     if !options.keep_daemons {
         cluster.replace_daemons(has_tapes)?;
     }
-    let run_scenario = |scenario: &scenario::Scenario, tally: &mut Tally, parts: &mut Vec<_>| {
-        tally.run_item(&scenario.name, || {
-            let trial = Trial::new(&cluster, scenario, options.healthy)?;
-            let (part, log) = trial.run()?;
-            parts.push(part);
-            grade::grade(scenario, &log, |subject| trial.ask_about(subject))
-        });
-    };
+    let run_scenario =
+        |scenario: &scenario::Scenario, batch: Option<&BatchMember<'_>>, tally: &mut Tally, parts: &mut Vec<_>| {
+            tally.run_item(&scenario.name, || {
+                let trial = Trial::new(&cluster, scenario, options.healthy)?;
+                let (part, log) = trial.run(batch)?;
+                parts.push(part);
+                grade::grade(scenario, &log, |subject| trial.ask_about(subject))
+            });
+        };
     let alone: Vec<_> = scenarios.extract_if(.., |scenario| scenario.alone).collect();
-    let (mut tally, mut parts) = run_in_lanes(&scenarios, options.lanes, run_scenario);
+    let (mut tally, mut parts) = if options.late_daemons {
+        let (mut tally, mut parts) = (Tally::default(), Vec::new());
+        for (batch, life) in scenarios.chunks(options.lanes.into()).zip(1..) {
+            let restart = || cluster.check_daemons().and(cluster.restart_daemons(has_tapes.then_some(life)));
+            let (batch_tally, batch_parts) =
+                run_batch(batch, &restart, |own, member, tally, parts| run_scenario(own, Some(member), tally, parts));
+            tally += batch_tally;
+            parts.extend(batch_parts.into_iter().map(|part| tapes::TapePart { life, ..part }));
+        }
+        (tally, parts)
+    } else {
+        run_in_lanes(&scenarios, options.lanes, |own, tally, parts| run_scenario(own, None, tally, parts))
+    };
     for scenario in &alone {
-        run_scenario(scenario, &mut tally, &mut parts);
+        run_scenario(scenario, None, &mut tally, &mut parts);
     }
     tally.run_item("the daemons kept running", || cluster.check_daemons().map(|()| String::new()));
     if has_tapes {

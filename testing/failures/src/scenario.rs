@@ -1,6 +1,7 @@
 //! Reads `scenarios.yaml` and `ambient.yaml`, and turns a scenario into Kubernetes objects.
 
 use std::fs;
+use std::ops::Range;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
@@ -17,6 +18,8 @@ pub struct Scenario {
     sidecars: Option<bool>,
     /// Whether the scenario disturbs whole nodes, so that no other one may run beside it.
     pub alone: bool,
+    /// The reason why the failure cannot meet a connection that is older than the daemons.
+    pub no_old_connection: Option<String>,
     /// Whether all requests of the client succeed, although `why` must name a problem.
     pub succeeds: bool,
     /// The subjects for which `why` must name the expected reason, if they are not the client.
@@ -89,6 +92,13 @@ impl Scenario {
 
     pub fn has_memory_limit(&self) -> bool {
         self.server.contains_key("resources")
+    }
+
+    /// Returns the steps whose clients connect before late daemons start: the first client, and those that start with it.
+    pub fn find_held_steps(&self) -> Option<Range<usize>> {
+        let is_client = |step: &String| matches!(step.split(' ').next(), Some("start" | "call" | "talk" | "rpc"));
+        let first = self.steps.iter().position(is_client)?;
+        Some(first..first + self.steps[first..].iter().take_while(|step| step.starts_with("start ")).count().max(1))
     }
 
     pub fn has_fix(&self) -> bool {
@@ -211,6 +221,16 @@ mod tests {
                 scenario.name
             );
         }
+    }
+
+    #[test]
+    fn late_daemons_start_between_the_first_clients_and_the_fault() {
+        let scenarios = read_scenarios(false, &[]).unwrap();
+        for own in &scenarios {
+            assert!(own.no_old_connection.is_some() || own.find_held_steps().is_some() && !own.alone, "{}", own.name);
+        }
+        let held = |name| scenarios.iter().find(|own| own.name == name).unwrap().find_held_steps().unwrap();
+        assert_eq!(["control", "frozen-grpc-server", "rollout", "stale-endpoints"].map(held), [0..1, 0..1, 0..2, 1..2]);
     }
 
     #[test]

@@ -17,11 +17,13 @@ const ZSTD_LEVEL: i32 = 12;
 /// The maximum size in bytes of a tape in the repository.
 const MAX_KEPT_SIZE: u64 = 150_000;
 
-/// The part of the nodes' tapes that concerns one namespace during some time.
+/// The part of the nodes' tapes that concerns some namespaces during some time.
 pub struct TapePart {
     /// The folder for the cut tapes, below the output folder.
     pub name: String,
-    pub namespace: String,
+    pub namespaces: Vec<String>,
+    /// The number of the daemons' life, as in `TestCluster::restart_daemons`.
+    pub life: usize,
     /// The time on the kernel's clock, in nanoseconds.
     pub time: RangeInclusive<u64>,
 }
@@ -45,11 +47,16 @@ fn nodes_and_files<'c>(cluster: &'c TestCluster<'_>) -> Vec<(&'c str, &'static s
 
 /// Writes the cut tapes to the folders of the scenarios.
 pub fn cut_tapes(cluster: &TestCluster<'_>, parts: &[TapePart]) -> Result<()> {
+    let lives: BTreeSet<_> = parts.iter().map(|part| part.life).collect();
+    lives.into_iter().try_for_each(|life| cut_life(cluster, parts, life))
+}
+
+fn cut_life(cluster: &TestCluster<'_>, parts: &[TapePart], life: usize) -> Result<()> {
     for (node, file) in nodes_and_files(cluster) {
-        let tape = read_tape(&cluster.tapes().join(format!("{node}.tape")))?;
+        let tape = read_tape(&cluster.tapes().join(format!("{node}-{life}.tape")))?;
         let (header, inputs) = tape.split_once('\n').context("a tape has no header")?;
         let inputs = parse_inputs(inputs);
-        for part in parts {
+        for part in parts.iter().filter(|part| part.life == life) {
             let mut kept = select_inputs(&inputs, part, &cluster.suffix);
             remove_other_nodes(&mut kept, node);
             let end = json!({ "end": { "inputs": kept.len() } });
@@ -100,12 +107,13 @@ fn parse_inputs(inputs: &str) -> Vec<InputLine<'_>> {
 /// Returns the inputs of one scenario: the kernel's events of its pods, the ticks of its time, and the objects of its
 /// namespace and of the installation. The namespaces of all scenarios end with `suffix`.
 fn select_inputs<'t>(inputs: &[InputLine<'t>], part: &TapePart, suffix: &str) -> Vec<&'t str> {
-    let namespace = format!("\"{}\"", part.namespace);
+    let namespaces: Vec<_> = part.namespaces.iter().map(|namespace| format!("\"{namespace}\"")).collect();
+    let has_namespace = |text: &str| namespaces.iter().any(|namespace| text.contains(namespace));
     let so_far = || inputs.iter().filter(|input| input.at <= *part.time.end());
-    let own_objects = so_far().filter(|input| input.kind == "cluster" && input.text.contains(&namespace));
+    let own_objects = so_far().filter(|input| input.kind == "cluster" && has_namespace(input.text));
     let addresses: BTreeSet<_> = own_objects.filter_map(|input| pod_address(input.text)).collect();
     let is_kept = |input: &&InputLine<'_>| match input.kind {
-        "cluster" => input.text.contains(&namespace) || !input.text.contains(suffix) && is_shared(input.text),
+        "cluster" => has_namespace(input.text) || !input.text.contains(suffix) && is_shared(input.text),
         "clock" => true,
         // A daemon names each cgroup only once. Without the node's own, the kubelet's health checks would have no owner.
         "cgroup-owner" if !input.text.contains("\"pod\":\"") => true,
@@ -189,7 +197,7 @@ mod tests {
             (false, r#"{"end":{"inputs":8}}"#.to_owned()),
         ];
         let tape = lines.iter().map(|(_, line)| &**line).collect::<Vec<_>>().join("\n");
-        let part = TapePart { name: "race".into(), namespace: "race-run1".into(), time: 10..=30 };
+        let part = TapePart { name: "race".into(), namespaces: vec!["race-run1".into()], life: 0, time: 10..=30 };
         let expected: Vec<_> = lines.iter().filter(|(is_kept, _)| *is_kept).map(|(_, line)| &**line).collect();
         assert_eq!(select_inputs(&parse_inputs(&tape), &part, "-run1"), expected);
     }

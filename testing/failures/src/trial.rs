@@ -1,12 +1,13 @@
 //! Runs one scenario in a namespace of its own, and collects its logs and the answers of `why`.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use crate::client_log::{CLIENT_OUTPUT, ClientLog};
 use crate::cluster::{TestCluster, create_empty_folder, poll, wait_seconds};
+use crate::late_daemons::BatchMember;
 use crate::scenario::{self, GatewayCase, Scenario};
 use crate::tapes::TapePart;
 use anyhow::{Context, Result, bail, ensure};
@@ -24,6 +25,8 @@ use crate::node_agents::{self, NodeAgents};
 const VERDICT_SECONDS: u32 = 13;
 /// The seconds in which istiod pushes a change to the proxies.
 const PUSH_SECONDS: u32 = 5;
+/// The seconds in which all workers of a client follow the first one.
+const CONNECT_SECONDS: u32 = 3;
 /// The seconds between two rollouts of `keep-replacing-server`.
 const ROLLOUT_GAP_SECONDS: u32 = 20;
 
@@ -36,7 +39,7 @@ pub struct Trial<'a> {
     kubectl: Kubectl,
     folder: PathBuf,
     healthy_seconds: u32,
-    since: Timestamp,
+    since: Cell<Timestamp>,
     /// The end of the scenario. A busy machine may ask `why` much later.
     until: OnceCell<Timestamp>,
 }
@@ -54,21 +57,31 @@ impl<'a> Trial<'a> {
             kubectl,
             folder,
             healthy_seconds,
-            since: clock::wall(),
+            since: Cell::new(clock::wall()),
             until: OnceCell::new(),
         })
     }
 
     /// Starts the pods and follows the steps. Fails if the scenario's failure did not happen. Returns the scenario's part
-    /// of the tapes, and what the clients saw.
-    pub fn run(&self) -> Result<(TapePart, ClientLog)> {
+    /// of the tapes, and what the clients saw. In a `batch`, the daemons restart when the first clients have connected.
+    pub fn run(&self, batch: Option<&BatchMember<'_>>) -> Result<(TapePart, ClientLog)> {
         let start = clock::ktime().0;
         let _logs = self.start_pods()?;
         let mut clients = Vec::new();
-        for step in &self.scenario.steps {
+        let mut held = 0..0;
+        if let Some(batch) = batch {
+            held = self.scenario.find_held_steps().context("no client connects; add `no_old_connection`")?;
+            batch.wait_for_pods();
+        }
+        for (index, step) in self.scenario.steps.iter().enumerate() {
             let step = self.fill_in(&step.replace("@HEALTHY@", &format!("{}s", self.healthy_seconds)));
             let words: Vec<_> = step.split_whitespace().collect();
-            self.run_step(&words, &mut clients).with_context(|| format!("the step `{step}` failed"))?;
+            let done = if held.contains(&index) {
+                self.run_held_step(&words, &mut clients, batch.filter(|_| index + 1 == held.end))
+            } else {
+                self.run_step(&words, &mut clients)
+            };
+            done.with_context(|| format!("the step `{step}` failed"))?;
         }
         clients.iter_mut().try_for_each(wait_for_client)?;
         wait_seconds(VERDICT_SECONDS);
@@ -76,7 +89,7 @@ impl<'a> Trial<'a> {
         self.write("pods.json", &self.kubectl.run(&["get", "pods", "--output=json"])?)?;
         let time = start..=clock::ktime().0;
         Ok((
-            TapePart { name: self.scenario.name.clone(), namespace: self.namespace.clone(), time },
+            TapePart { name: self.scenario.name.clone(), namespaces: vec![self.namespace.clone()], life: 0, time },
             self.check_reproduced()?,
         ))
     }
@@ -114,7 +127,7 @@ impl<'a> Trial<'a> {
             let mut why = self.cluster.mesh_tracer();
             why.args(["why", "--all-nodes", &full_name, "--details", "--output", format]);
             why.args(self.until.get().map(|until| format!("--until={until}")));
-            shell::read_output(why.args(["--since", &self.since.to_string()]))
+            shell::read_output(why.args(["--since", &self.since.get().to_string()]))
         };
         self.write(&format!("why-{name}.txt"), &why("text")?)?;
         let answer = why("json")?;
@@ -225,6 +238,29 @@ impl<'a> Trial<'a> {
 
     fn fill_in(&self, text: &str) -> String {
         text.replace("@NAMESPACE@", &self.namespace).replace("@HOST@", &self.scenario.host())
+    }
+
+    /// Starts a client that pauses after its first success. The last such step has the `batch`: it waits for the new
+    /// daemons, and releases all clients.
+    fn run_held_step(
+        &self,
+        words: &[&str],
+        clients: &mut Vec<ChildProcess>,
+        batch: Option<&BatchMember<'_>>,
+    ) -> Result<()> {
+        let in_background = words.strip_prefix(&["start"]);
+        let (client, args) = in_background.unwrap_or(words).split_first().context("the step has no client")?;
+        let hold = format!("-hold=/programs/{}", self.namespace);
+        self.run_step(&[&["start", *client, hold.as_str()], args].concat(), clients)?;
+        let Some(batch) = batch else { return Ok(()) };
+        wait_seconds(CONNECT_SECONDS);
+        batch.wait_for_daemons()?;
+        self.since.set(clock::wall());
+        fs::write(self.cluster.programs().join(&self.namespace), "").context("cannot release the clients")?;
+        if in_background.is_none() {
+            clients.drain(..).try_for_each(|mut client| wait_for_client(&mut client))?;
+        }
+        Ok(())
     }
 
     fn run_step(&self, words: &[&str], clients: &mut Vec<ChildProcess>) -> Result<()> {
