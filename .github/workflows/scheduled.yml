@@ -28,6 +28,8 @@ jobs:
         - istio
         - custom
         - failures
+        - late
+        - day
         - apps
         - generated
         - ambient

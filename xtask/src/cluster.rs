@@ -177,6 +177,17 @@ pub(crate) fn run_failure_tests(workspace: &Workspace, args: &ScenarioArgs) -> R
     run_scenarios(workspace, "failure-tests", &[Part::Nginx, Part::Musl], (2, ClusterContent::Mesh), args)
 }
 
+/// Runs the same scenarios with daemons that start after the connections.
+pub(crate) fn run_late_failure_tests(workspace: &Workspace) -> Result<Tally> {
+    let flags = ["--late-daemons", "--healthy=60", "--lanes=6"].map(str::to_owned).to_vec();
+    run_failure_tests(workspace, &ScenarioArgs { kubeconfig: None, flags })
+}
+
+/// Runs real software with a real Istio, and counts each check of `testing/day` as a test.
+pub(crate) fn run_day_tests(workspace: &Workspace, args: &ScenarioArgs) -> Result<Tally> {
+    run_scenarios(workspace, "day-tests", &[Part::Day], (2, ClusterContent::Mesh), args)
+}
+
 /// Deploys real applications with a real Istio, and counts each case of `testing/apps` as a test.
 pub(crate) fn run_app_tests(workspace: &Workspace, args: &ScenarioArgs) -> Result<Tally> {
     run_scenarios(workspace, "app-tests", &[Part::Apps], (1, ClusterContent::MeshAndAppImage), args)

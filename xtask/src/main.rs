@@ -46,7 +46,11 @@ struct CommandLine {
 #[derive(Subcommand)]
 enum Task {
     /// Install most of what the other tasks need. Each task installs the rest itself
-    Setup,
+    Setup {
+        /// Build only the image of `cargo xtask day`
+        #[arg(long)]
+        day: bool,
+    },
     /// Build target/release/mesh-tracer
     Build,
     /// Start a real mesh on this machine, trace its calls, and show the verdict on each
@@ -75,6 +79,8 @@ enum Task {
         #[command(subcommand)]
         task: ClusterTask,
     },
+    /// Run real software with a real Istio, healthy and then broken, and grade the answers and alerts
+    Day(ScenarioArgs),
     /// Measure speed and memory. Compare ratios, because absolute numbers depend on the machine
     Bench {
         #[command(subcommand)]
@@ -203,7 +209,8 @@ fn main() -> ExitCode {
     let CommandLine { task } = CommandLine::parse();
     let workspace = Workspace::current();
     let done = match task {
-        Task::Setup => setup::ensure(&workspace, &Part::ALL).map(|()| true),
+        Task::Setup { day: true } => setup::ensure(&workspace, &[Part::Day]).map(|()| true),
+        Task::Setup { day: false } => setup::ensure(&workspace, &Part::ALL).map(|()| true),
         Task::Build => build_mesh_tracer(&workspace).map(|()| true),
         Task::Demo { keep, kube } => demo::run_demo(&workspace, keep, kube),
         Task::Lab { task: LabTask::Clean } => clean_lab(&workspace).map(|()| true),
@@ -238,6 +245,7 @@ fn main() -> ExitCode {
             test::run_tests(&workspace, &TestArgs::only(&[TestPart::Istio, TestPart::Custom]))
         }
         Task::Cluster { task: ClusterTask::Down } => cluster::stop_cluster(&workspace).map(|()| true),
+        Task::Day(args) => cluster::run_day_tests(&workspace, &args).map(Tally::is_success),
         Task::Bench { task } => bench::start_benchmark(&workspace, &task),
         Task::Fuzz { target, seconds } => {
             fuzz::fuzz_decoders(&workspace, seconds, target.as_deref()).map(Tally::is_success)

@@ -11,6 +11,7 @@ pub(crate) mod kernel;
 pub(crate) mod linters;
 pub(crate) mod rust_tools;
 mod conda_programs;
+mod day;
 mod debian;
 mod downloads;
 mod image_files;
@@ -65,6 +66,8 @@ pub(crate) enum Part {
     Musl,
     /// The image for the cases of `testing/apps`. Like `Istio`, this part is not in `ALL`.
     Apps,
+    /// The image for `testing/day`. Like `Istio`, this part is not in `ALL`.
+    Day,
     /// The images of a sidecar and of Prometheus. They contain files of `Envoy`, `MeshPrograms` and `NodePrograms`.
     LabImages,
     /// A program that uploads images, and serves the registry of the lab's cluster.
@@ -149,6 +152,7 @@ impl Part {
             Part::Nginx => prebuilt::missing_nginx(workspace),
             Part::Musl => prebuilt::missing_musl(workspace),
             Part::Apps => apps::missing(workspace),
+            Part::Day => day::missing(workspace),
             Part::Nextest => conda_programs::missing(workspace, &conda_programs::NEXTEST),
             Part::LabImages => lab_images::missing(workspace),
             Part::Crane => conda_programs::missing(workspace, &conda_programs::CRANE),
@@ -182,6 +186,7 @@ impl Part {
             Part::Nginx => prebuilt::install_nginx(workspace),
             Part::Musl => prebuilt::install_musl(workspace),
             Part::Apps => apps::install(workspace),
+            Part::Day => day::install(workspace),
             Part::Nextest => conda_programs::install(workspace, &conda_programs::NEXTEST),
             Part::LabImages => lab_images::install(workspace),
             Part::Crane => conda_programs::install(workspace, &conda_programs::CRANE),

@@ -111,11 +111,12 @@ fn ruff(workspace: &Workspace, root: &Path, files: &[&Path]) -> Result<()> {
     shell::run(ruff.args(["check", "--isolated", "--no-cache", "--quiet"]).args(files).current_dir(root))
 }
 
-/// Checks the types in `files`. A file can import its neighbours, and gRPC's library, which is not installed here.
+/// Checks the types in `files`. A file can import its neighbours, and the libraries that only the tests install.
 fn ty(workspace: &Workspace, root: &Path, files: &[&Path]) -> Result<()> {
     let mut ty = Linters::Python.command(workspace, "ty")?;
     ty.args(["check", "--python-version", "3.11", "--output-format", "concise"]);
-    ty.args(["--config", r#"analysis.replace-imports-with-any = ["grpc"]"#]);
+    let libraries = ["grpc", "grpc_health.**", "psycopg", "psycopg_pool", "pymemcache.**", "redis", "requests"];
+    ty.args(["--config", &format!("analysis.replace-imports-with-any = {libraries:?}")]);
     for folder in files.iter().filter_map(|file| file.parent()).collect::<BTreeSet<_>>() {
         ty.arg("--extra-search-path").arg(root.join(folder));
     }

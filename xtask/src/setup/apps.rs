@@ -52,14 +52,11 @@ pub(super) fn missing(workspace: &Workspace) -> Option<String> {
 
 pub(super) fn install(workspace: &Workspace) -> Result<()> {
     ensure!(downloads::HAS_CONDA_PACKAGES, "cannot build the image of the real applications: it needs x86-64");
-    if debian::missing_programs(&BUILD_PROGRAMS).is_some() {
-        debian::install_programs(&BUILD_PROGRAMS)?;
-    }
     let build_folder = downloads::create_build_folder(workspace, "apps")?;
     let apt = PrivateApt::new(workspace, "apps", &[STABLE_SUITE])?;
     let root = apt.unpack(&PACKAGES.split_whitespace().map(str::to_owned).collect::<Vec<_>>())?;
     unpack_prometheus(&root)?;
-    copy_kafka(workspace, &build_folder, &root)?;
+    copy_jars(&kafka_pom(workspace), &build_folder, &root.join("opt/kafka"))?;
     copy_libraries(&root)?;
     link_programs(&root)?;
     let accounts = "root:x:0:0::/:/bin/sh\napp:x:1001:1001::/tmp:/bin/sh\n";
@@ -75,11 +72,15 @@ pub(super) fn install(workspace: &Workspace) -> Result<()> {
     stamp(workspace)?.write()
 }
 
-fn copy_kafka(workspace: &Workspace, build_folder: &Path, root: &Path) -> Result<()> {
+/// Downloads the dependencies of `pom` to the folder `jars`.
+pub(super) fn copy_jars(pom: &Path, build_folder: &Path, jars: &Path) -> Result<()> {
+    if debian::missing_programs(&BUILD_PROGRAMS).is_some() {
+        debian::install_programs(&BUILD_PROGRAMS)?;
+    }
     let mut maven = Command::new("mvn");
-    maven.args(["--quiet", "--batch-mode", "--file"]).arg(kafka_pom(workspace));
+    maven.args(["--quiet", "--batch-mode", "--file"]).arg(pom);
     maven.arg(format!("-Dmaven.repo.local={}", build_folder.join("maven").display()));
-    maven.arg(format!("-DoutputDirectory={}", root.join("opt/kafka").display()));
+    maven.arg(format!("-DoutputDirectory={}", jars.display()));
     maven.args(["-DincludeScope=runtime", "-DexcludeArtifactIds=rocksdbjni"]);
     shell::run(maven.arg("org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies"))
 }
@@ -96,7 +97,7 @@ fn copy_libraries(root: &Path) -> Result<()> {
     shell::run(Command::new("cp").args(["--dereference", "--parents"]).args(libraries).arg(root))
 }
 
-fn link_programs(root: &Path) -> Result<()> {
+pub(super) fn link_programs(root: &Path) -> Result<()> {
     let tools = shell::read_output(Command::new(root.join("bin/busybox")).arg("--list"))?;
     let links = tools.lines().map(|tool| (tool, "/bin/busybox".to_owned()));
     for (name, target) in links.chain([("java", format!("/{JAVA_HOME}/bin/java"))]) {

@@ -152,6 +152,13 @@ impl PrivateApt {
         shell::read_output(self.command("apt-cache").args(["madison", package]))
     }
 
+    /// Returns the packages of a list with spaces, and all that they need on an empty system.
+    pub(super) fn add_dependencies(&self, packages: &str) -> Result<Vec<String>> {
+        let simulate = ["-o", "Dir::State::status=/dev/null", "install", "--simulate", "--no-install-recommends"];
+        let plan = shell::read_output(self.command("apt-get").args(simulate).args(packages.split_whitespace()))?;
+        Ok(plan.lines().filter_map(|line| line.strip_prefix("Inst ")?.split(' ').next()).map(str::to_owned).collect())
+    }
+
     /// Downloads packages (`NAME` or `NAME=VERSION`) and unpacks them into one folder. Returns the folder.
     pub(super) fn unpack(&self, packages: &[String]) -> Result<PathBuf> {
         let unpacked = self.folder.join("unpacked");

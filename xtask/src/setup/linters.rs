@@ -33,7 +33,7 @@ const GO: [Download; 1] = [Download {
 }];
 
 /// Node.js and the libraries that it loads.
-const NODE: [Download; 7] = [
+pub(super) const NODE: [Download; 7] = [
     Download {
         url: "https://conda.anaconda.org/conda-forge/linux-64/nodejs-22.22.3-h273caaf_0.conda",
         sha256: "9516dbc3101c01d319286f4d8c51623b9ff7484614aafa66edcb35eccfef0b85",
@@ -150,7 +150,7 @@ impl Linters {
 }
 
 /// Returns a command whose PATH begins with the programs in `folder`.
-fn command_in(folder: &Path, program: &str) -> Result<Command> {
+pub(super) fn command_in(folder: &Path, program: &str) -> Result<Command> {
     let own = ["bin", "node_modules/.bin"].map(|programs| folder.join(programs));
     let path = std::env::join_paths(own.into_iter().chain(shell::search_path()));
     let mut command = Command::new(program);

@@ -59,6 +59,10 @@ pub(crate) enum TestPart {
     Custom,
     /// Failed requests with a real Istio, and ten minutes of healthy traffic
     Failures,
+    /// The same failures on connections that are older than the daemons
+    Late,
+    /// An ordinary day of real software: no noise while it is healthy, and the right answer for each incident
+    Day,
     /// The printed advice on the real etcd, Redis, Prometheus, Alertmanager, NATS, Kafka Connect and MariaDB
     Apps,
     /// 1,000 calls through generated gateways, routes and policies with a real Istio
@@ -135,6 +139,8 @@ impl TestPart {
             Self::Istio => cluster::run_istio_tests(workspace, 1, ClusterContent::MeshAndWorkloads),
             Self::Custom => cluster::run_istio_tests(workspace, 2, ClusterContent::CustomMeshAndWorkloads),
             Self::Failures => cluster::run_failure_tests(workspace, &cluster::ScenarioArgs::default()),
+            Self::Late => cluster::run_late_failure_tests(workspace),
+            Self::Day => cluster::run_day_tests(workspace, &cluster::ScenarioArgs::default()),
             Self::Apps => cluster::run_app_tests(workspace, &cluster::ScenarioArgs::default()),
             Self::Generated => cluster::run_generated_tests(workspace, &cluster::ScenarioArgs::default()),
             Self::Ambient => cluster::run_ambient_tests(workspace),
