@@ -1,5 +1,6 @@
 //! Tests `mesh-tracer why` with journals, tapes, and a socket that the test serves.
 
+mod day;
 mod failures;
 pub(crate) mod flow_records;
 mod folds;

@@ -1,0 +1,53 @@
+//! Asks `why` about the tapes of `testing/day`, which were recorded with real software on a real Istio.
+
+use super::flow_records::{answer, command};
+use jiff::Timestamp;
+use serde_json::Value;
+use std::fs;
+use std::path::Path;
+
+/// Returns the question of a recording, and the answer for each of its subjects.
+fn replay(name: &str) -> (Value, Vec<Value>) {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/data/day").join(name);
+    let question: Value = serde_json::from_slice(&fs::read(folder.join("question.json")).unwrap()).unwrap();
+    let ask = |subject: &Value| {
+        let mut why =
+            command(&[subject.as_str().unwrap(), "-o", "json", "--since", question["since"].as_str().unwrap()]);
+        why.arg("--tape").args(["client-node.tape", "server-node.tape"].map(|tape| folder.join(tape)));
+        answer(&why.output().unwrap())
+    };
+    let answers: Vec<_> = question["subjects"].as_array().unwrap().iter().map(ask).collect();
+    assert!(!answers.is_empty());
+    (question, answers)
+}
+
+/// Returns the only failing problem, which must have this reason.
+fn find_failing<'a>(answer: &'a Value, reason: &str) -> &'a Value {
+    let failing: Vec<_> =
+        answer["troubles"].as_array().unwrap().iter().filter(|own| own["state"] == "failing").collect();
+    assert!(failing.len() == 1 && failing[0]["reason"] == reason, "{answer:#}");
+    failing[0]
+}
+
+#[test]
+fn healthy_software_has_no_problem_after_a_restart_of_the_daemons() {
+    for answer in ["healthy-shop", "healthy-pools"].into_iter().flat_map(|name| replay(name).1) {
+        assert!(answer["conclusion"] != "problems" && answer["flows"].as_u64() > Some(0), "{answer:#}");
+    }
+}
+
+#[test]
+fn a_stale_pod_ip_keeps_its_reason_for_more_than_five_minutes() {
+    let (_, answers) = replay("08-nginx-stale-ip");
+    let problem = find_failing(&answers[0], "stale-pod-ip");
+    let [first, last] = ["first", "last"].map(|key| problem[key].as_str().unwrap().parse::<Timestamp>().unwrap());
+    assert!(last.duration_since(first).as_secs() > 300, "{problem:#}");
+}
+
+#[test]
+fn counts_the_denied_calls_of_an_older_channel() {
+    let (question, answers) = replay("10-old-grpc-channel");
+    let count = find_failing(&answers[0], "authorization-denied")["count"].as_u64().unwrap();
+    // The client goes on calling between the reading of its log and the end of the tapes.
+    assert!(count.abs_diff(question["failed"].as_u64().unwrap()) <= 1, "{count} of {question}");
+}
