@@ -147,7 +147,10 @@ pub fn adopt_open(cookie: u64, sk: Sock, sending: u32) {
         return live_sockets::skip(cookie);
     }
     let Some(socket) = new.insert(cookie) else {
-        note_untracked(&raw mut new.info, untracked::USED);
+        // Another CPU may just have adopted the socket.
+        if !live_sockets::is_in_overflow(cookie) {
+            note_untracked(&raw mut new.info, untracked::USED);
+        }
         return;
     };
     let at = ring::now();

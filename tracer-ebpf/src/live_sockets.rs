@@ -353,6 +353,12 @@ pub fn find(cookie: u64) -> Option<&'static mut TrackedSocket> {
     }
 }
 
+/// Returns true even while the entry is being written.
+#[inline(always)]
+pub fn is_in_overflow(cookie: u64) -> bool {
+    OVERFLOW.get_ptr(cookie).is_some()
+}
+
 /// Returns the entry of a socket, without making the kernel assign a cookie.
 #[inline(always)]
 pub fn find_socket(sk: Sock) -> Option<&'static mut TrackedSocket> {

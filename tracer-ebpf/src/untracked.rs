@@ -33,5 +33,8 @@ pub extern "C" fn note_untracked(socket: *mut SocketInfo, change: u32) -> u32 {
     // SAFETY: an aligned word of a map.
     unsafe { ring::atomic_add(&raw mut budget.untracked, by) };
     budget::add(budget, shed::UNTRACKED);
+    if change == USED {
+        budget::add(budget, shed::HIDDEN);
+    }
     1
 }

@@ -50,7 +50,7 @@ pub mod shed {
     pub const OTHER_FAILURES: usize = 4;
     /// Pieces of HTTP/2 header blocks.
     pub const UNREAD: usize = 5;
-    /// Failures to an address that may have no sample. They are also in one of the other counts.
+    /// Possible failures to an address that may have no sample. They are also in one of the other counts.
     pub const HIDDEN: usize = 6;
     /// Openings, segments and ends of sockets without an entry.
     pub const UNTRACKED: usize = 7;

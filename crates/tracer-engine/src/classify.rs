@@ -117,6 +117,10 @@ impl Classifier {
         self.config.first_bytes = first_bytes;
     }
 
+    pub(crate) fn knows_other_nodes(&self) -> bool {
+        self.config.pods_of_all_nodes
+    }
+
     /// Returns a classifier with the same settings and an empty cache, for use with other facts.
     #[must_use]
     pub fn with_empty_cache(&self) -> Self {

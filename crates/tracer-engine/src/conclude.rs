@@ -84,7 +84,10 @@ const STEPS: &[(Step, &[Occasion])] = {
         // flow's record.
         (OnRecord(explain_unread_payload), &[Due, Drain]),
         // The other occasions have no call of a client's sidecar.
-        (OnRecord(|pass, record| stale_address::judge(pass.index, record)), &[Due, Drain, Failure]),
+        (
+            OnRecord(|pass, record| stale_address::judge(pass.index, pass.classifier.knows_other_nodes(), record)),
+            &[Due, Drain, Failure],
+        ),
         // The other occasions always have a reason, or are no rejection.
         (OnRecord(|pass, record| add_proxy_logs(pass.index, record)), &[Due, Drain, Failure]),
     ]

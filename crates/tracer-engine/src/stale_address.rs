@@ -10,8 +10,9 @@ use tracer_istio::walk::walk_mesh;
 const UNNOTICED: &str = "The client does not notice: its sidecar accepts the connection, answers with an error and keeps \
                          the connection open, so the client never resolves the name again.";
 
-pub(crate) fn judge(index: &Index, record: &mut FlowRecord) {
+pub(crate) fn judge(index: &Index, knows_other_nodes: bool, record: &mut FlowRecord) {
     if matches!(record.verdict.reason, Some(Reason::Unreachable | Reason::TimedOut))
+        && knows_other_nodes
         && is_former_endpoint(index, record)
     {
         let verdict = &mut record.verdict;
@@ -31,7 +32,9 @@ fn is_former_endpoint(index: &Index, record: &FlowRecord) -> bool {
     let (Attribution::Unknown(_), [call]) = (&record.server.identity, &record.simulation.calls[..]) else {
         return false;
     };
+    let misses = index.count_misses();
     let outcomes = walk_mesh(index, &Call { request: Some(Arc::default()), ..call.clone() }, record.at);
     index.services_with_endpoint(call.to.ip).next().is_none()
         && outcomes.iter().any(|own| own.reason == Reason::StalePodIp)
+        && index.count_misses() == misses
 }

@@ -41,8 +41,8 @@ impl ShedPods {
     pub(crate) fn find_gaps(&self, is_asked: impl Fn(&Shedding) -> bool) -> Vec<Gap> {
         let bears = |shed: &&Shedding| shed.lacks_name() || is_asked(shed);
         let failing = self.failing().iter().filter(|shed| shed.hides_peers || bears(shed));
-        let failures = Shedding::find_gap(GapKind::FailuresSampled, failing);
-        let untracked = Shedding::find_gap(GapKind::SocketsUntracked, self.failing().iter().filter(bears));
+        let failures = Shedding::find_gap(GapKind::FailuresSampled, failing.clone());
+        let untracked = Shedding::find_gap(GapKind::SocketsUntracked, failing);
         let connections = Shedding::find_gap(GapKind::OverBudget, self.all().iter().filter(bears));
         [failures, untracked, connections].into_iter().flatten().collect()
     }

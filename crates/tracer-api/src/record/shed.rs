@@ -69,7 +69,7 @@ pub struct Shedding {
     /// The most sockets at one time whose packets were not read, because the socket table was full. There may have been more.
     #[serde(default)]
     pub untracked: u64,
-    /// The failures were with so many addresses that some of these addresses have no record of a failure.
+    /// Some addresses may lack the record of a failure: too many had one, or an untracked socket was used.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hides_peers: bool,
 }
@@ -81,8 +81,9 @@ pub struct ShedTable(Vec<Shedding>);
 impl ShedNotice {
     pub fn new(shed: Shedding, node: Name) -> Self {
         let ShedCounts { connects, accepts, unread, untracked, .. } = shed.counts();
-        let events =
-            [connects, accepts, unread, untracked].into_iter().fold(shed.counts().failures(), u64::saturating_add);
+        let events = [connects, accepts, unread, untracked.min(1)]
+            .into_iter()
+            .fold(shed.counts().failures(), u64::saturating_add);
         let lost = Loss { events, records: 0 };
         Self { version: VERSION.into(), time: shed.until, node, lost, shed }
     }
@@ -155,7 +156,6 @@ impl Shedding {
 
     /// Returns the gap of this kind that these counts leave in an answer about their pods.
     pub fn find_gap<'s>(kind: GapKind, pods: impl Iterator<Item = &'s Self>) -> Option<Gap> {
-        let is_of_failures = kind == GapKind::FailuresSampled;
         let (list, what): (fn(&Self) -> _, _) = match kind {
             GapKind::SocketsUntracked => (Self::list_untracked, "not read, because the socket table had no room for"),
             GapKind::OverBudget => (Self::list_connections, "only counted, past the budget of"),
@@ -172,7 +172,11 @@ impl Shedding {
         let names = join_words(names.into_iter().take(MAX_NAMES).chain(more).collect());
         let is_one_day = sum.since.strftime("%F").to_string() == sum.until.strftime("%F").to_string();
         let (since, until) = (sum.since.strftime("%F %T"), sum.until.strftime(if is_one_day { "%T" } else { "%F %T" }));
-        let peers = if is_of_failures && sum.hides_peers { ", with so many peers that any pod can be one" } else { "" };
+        let peers = match kind {
+            GapKind::FailuresSampled if sum.hides_peers => ", with so many peers that any pod can be one",
+            GapKind::SocketsUntracked if sum.hides_peers => ", which may have been used with any pod",
+            _ => "",
+        };
         let counts = list_counts(&list(&sum));
         Some(Gap::new(kind, format!("{what} {names} ({since} to {until} UTC): {counts}{peers}")))
     }

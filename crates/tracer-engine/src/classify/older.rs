@@ -16,8 +16,10 @@ use tracer_istio::walk::outcome::{ArrivalEnd, ClientBytes, MaybeKnown};
 #[derive(Debug)]
 pub(super) struct LastingConnection {
     protocol: Option<Protocol>,
-    /// The name of the Service whose cluster IP the client called, if no request has shown its Host.
+    /// The name of the Service that resolves to the called address, if no request has shown its Host.
     likely_host: Option<Name>,
+    /// Clients also call a pod by its address alone, so such a Host stays possible if it works.
+    is_to_pod: bool,
 }
 
 /// Returns whether the flow was open before the probes followed it.
@@ -44,19 +46,32 @@ impl LastingConnection {
         let root = Some(flow.root).filter(|_| is_older(flow))?;
         let is_used = root.has_server_payload() || root.is_open() && root.has_client_payload();
         let called = root.client.as_ref().filter(|_| root.first_from_client().is_none());
-        let service = called.and_then(|client| match index.address_owner(client.socket.remote.ip, now) {
+        let called = called.map(|client| (client.socket.remote, index.address_owner(client.socket.remote.ip, now)));
+        let service = called.and_then(|(to, owner)| match owner {
             AddressOwner::Service(service) => Some(service),
+            AddressOwner::Pod(_) => index
+                .services_with_endpoint(to.ip)
+                .find_map(|(service, port, _)| (service.is_headless() && port.number == to.port).then_some(service)),
             _ => None,
         });
-        (is_used && root.closed_at().unwrap_or(now) >= settled)
-            .then(|| Self { protocol: find_protocol(flow), likely_host: service.map(|own| own.hostname.clone()) })
+        let is_to_pod = service.is_some_and(|own| own.is_headless());
+        (is_used && root.closed_at().unwrap_or(now) >= settled).then(|| Self {
+            protocol: find_protocol(flow),
+            likely_host: service.map(|own| own.hostname.clone()),
+            is_to_pod,
+        })
     }
 
     /// Keeps the candidates that fit, unless all of them are rejections: the connection may be older than the facts too.
     pub(super) fn narrow(&self, remaining: &mut Candidates<'_>) {
         let mut fitting: Candidates<'_> = remaining.iter().copied().filter(|own| self.can_last(own)).collect();
         if fitting.iter().any(|own| self.has_likely_host(own)) {
-            fitting.retain(|own| !is_http(own) || self.has_likely_host(own));
+            let works_without_name = |own: &CandidateOutcome<'_>| {
+                matches!(own.outcome.sends, ClientBytes::Http { host: MaybeKnown::Unknown, .. })
+                    && own.reason().class() != Class::Rejected
+            };
+            fitting
+                .retain(|own| !is_http(own) || self.has_likely_host(own) || self.is_to_pod && works_without_name(own));
         }
         if fitting.iter().any(|own| own.reason().class() != Class::Rejected) {
             *remaining = fitting;

@@ -1,12 +1,12 @@
 //! Explains a request whose proxy got no connection: to the server's pod, or to the application within it.
 
-use super::added_tls;
 use super::case::{Case, Related, has_sidecar};
 use super::clues::ClueKind;
 use super::configuration::by_configuration;
 use super::finding::Finding;
 use super::lifecycle::{self, lost_istiod, out_of_date};
 use super::sign::Sign;
+use super::{added_tls, network};
 use crate::flow::Side;
 use crate::record::{EvidenceKind, EvidenceLine, Failure, FlowRecord, LegKind};
 use crate::socket::{AnswerError, ConnectError, ConntrackFull, ResponseBody};
@@ -22,8 +22,11 @@ pub(super) fn explain(case: &Case<'_>, writer: Option<Component>) -> Finding {
     let upstream = || by_configuration(case).or_else(|| by_handshake(case)).or_else(|| by_upstream(case));
     let is_timeout = matches!(case.seen.sign, Sign::Answer(AnswerError::Response { head, .. }) if head.body == Some(ResponseBody::ConnectTimeout));
     let unseen = |others: &[Reason]| Finding::one_of(if is_timeout { &[Reason::TimedOut] } else { others });
+    // The timeout also covers the TLS handshake.
+    let stalled = || is_timeout.then(|| lifecycle::explain(case, writer)).flatten();
+    let upstream = || upstream().or_else(|| network::by_network(case).filter(|_| is_timeout));
     match writer {
-        Some(Component::SourceProxy) => upstream().unwrap_or_else(|| {
+        Some(Component::SourceProxy) => upstream().or_else(stalled).unwrap_or_else(|| {
             unseen(&[]).say(format!(
                 "The {}'s proxy got no working connection, but none of its connects or handshakes was seen to fail.",
                 case.client_noun()

@@ -130,4 +130,6 @@ fn a_full_socket_table_is_a_gap_only_of_its_pod_and_its_time() {
     for args in ["data/calm", "shop/cart --since 2026-11-23T10:00:30Z"] {
         assert_eq!(ask(&file, args)["conclusion"], "clear", "{args}");
     }
+    let used = healthy(&[notice(20, &json!({"untracked": 1, "hides_peers": true}))]);
+    assert_eq!(list_codes(&ask(&used, "data/db")["gaps"]), "sockets-untracked");
 }

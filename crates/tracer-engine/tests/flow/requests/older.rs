@@ -17,6 +17,7 @@ fn find(mode: MtlsMode, client: &str, to: &str, history: History) -> (Scene, Con
     let cluster = Cluster::new(&["istio-system", "shop"]).sidecar(CLIENT, "10.244.1.10").sidecar(SERVER, "10.244.1.20");
     let ports = [("http", 80, 8080), ("tcp", 50_051, 50_051)];
     let cluster = cluster.plain(PLAIN, "10.244.1.30").vip("shop/web", "10.96.0.5", &[("web-0", "10.244.1.20")], &ports);
+    let cluster = cluster.headless("shop/peers", &[("web-0", "10.244.1.20")], &[("grpc", 9090, 9090)]);
     let mut scene = Scene { lab: Lab::new(cluster.mtls(mode)), changes: Vec::new() };
     let connection = scene.lab.connect(client, to);
     scene.lab.wire.events.clear();
@@ -39,12 +40,15 @@ fn a_used_connection_gets_the_class_of_its_route_and_shows_no_success() {
         (MtlsMode::Permissive, CLIENT, VIP, Some(Protocol::Http2), Class::MeshRouted),
         (MtlsMode::Permissive, CLIENT, "10.244.1.20:7000", None, Class::Unmeshed),
         (MtlsMode::Strict, CLIENT, "10.96.0.5:50051", None, Class::OpaqueTcp),
+        (MtlsMode::Strict, CLIENT, "10.244.1.20:9090", Some(Protocol::Http2), Reason::HostMatched.class()),
+        (MtlsMode::Permissive, CLIENT, "10.244.1.20:9090", Some(Protocol::Http2), Class::Undetermined),
         (MtlsMode::Permissive, PLAIN, VIP, None, Class::Unmeshed),
         (MtlsMode::Strict, PLAIN, VIP, Some(Protocol::Tls), Reason::AppMtls.class()),
     ] {
         let flow = only_flow(&find(mode, client, to, History { protocol, ..USED }).0);
         assert_eq!((flow.verdict.class, flow.verdict.basis), (class, Basis::Predicted), "{flow:#?}");
-        assert!(flow.evidence.iter().any(|line| line.kind == EvidenceKind::NoSuccess), "{flow:#?}");
+        let is_no_success = flow.evidence.iter().any(|line| line.kind == EvidenceKind::NoSuccess);
+        assert!(is_no_success || class == Class::Undetermined, "{flow:#?}");
     }
 }
 
