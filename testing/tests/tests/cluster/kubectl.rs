@@ -276,7 +276,10 @@ pub(crate) fn daemon_pids() -> Vec<u32> {
     let ids = processes.filter_map(|entry| entry.file_name().to_string_lossy().parse::<u32>().ok());
     let is_daemon =
         |pid: &u32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name.trim() == "mesh-tracer");
-    ids.filter(is_daemon).collect()
+    let is_in_pod = |pid: &u32| {
+        fs::read_to_string(format!("/proc/{pid}/environ")).is_ok_and(|all| all.contains("KUBERNETES_PORT="))
+    };
+    ids.filter(is_daemon).filter(is_in_pod).collect()
 }
 
 /// Returns the process id of this node's daemon.
