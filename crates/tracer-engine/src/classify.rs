@@ -15,6 +15,7 @@ mod responder;
 mod rule_out;
 mod silence;
 mod success;
+mod sure_denial;
 mod traffic;
 mod translation;
 mod tunnelled;

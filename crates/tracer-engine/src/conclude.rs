@@ -60,9 +60,10 @@ const STEPS: &[(Step, &[Occasion])] = {
         // This can request the agents of another node. A `TunnelDenial` shows that ztunnel works.
         (OnFlow(await_ambient_status), &[Due, Drain]),
         (OnFlow(require_facts), &[Due, Drain, TunnelDenial]),
-        // These four read the payload and the end of a call. The call of a `TunnelDenial` is hidden in its tunnel.
+        // These five read the payload and the end of a call. The call of a `TunnelDenial` is hidden in its tunnel.
         (OnFlow(explain_by_unpushed_mtls), &[Due, Drain]),
         (OnFlow(judge_silence), &[Due, Drain]),
+        (OnFlow(name_sure_denial), &[Due, Drain]),
         (OnFlow(judge_first_request), &[Due, Drain]),
         (OnFlow(rule_out_failed_connects), &[Due, Drain]),
         // The tunnel of a `TunnelDenial` was seen from its start, and stays open whatever became of its call.
@@ -379,6 +380,11 @@ fn rule_out_failed_connects(
     result: &mut Classification,
 ) -> ControlFlow<Next> {
     pass.failures.rule_out_failed_connects(flow, result, pass.now);
+    Continue(())
+}
+
+fn name_sure_denial(pass: &mut Pass<'_>, flow: &FlowView<'_>, result: &mut Classification) -> ControlFlow<Next> {
+    result.name_sure_denial(pass.index, flow, pass.now);
     Continue(())
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, Record, Reporter};
 use tracer_engine::socket::{ConnectError, DropCount, DroppedSegment, Segment, Unreachable};
 use tracer_engine::{Engine, EngineConfig, Input};
-use tracer_istio::mesh::facts::{Delta, Fact, MtlsMode};
+use tracer_istio::mesh::facts::{AuthorizationRule, Delta, Fact, MtlsMode};
 use tracer_istio::net::{Endpoint, Ktime, NetNs};
 use tracer_istio::verdict::{Basis, Cause, Class, Reason, reason_rows};
 
@@ -364,6 +364,29 @@ fn deny_on_a_tcp_chain() -> Vec<Record> {
     lab.wire.close(&up, Sender::Server);
     lab.wire.close(&app, Sender::Server);
     lab.records_of_all()
+}
+
+#[test]
+fn the_clients_node_names_a_tcp_denial_only_if_the_policies_deny() {
+    for (is_allowed, is_reset) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut lab = Lab::new(cluster().authorization("search/deny"));
+        if let (Some(Fact::AuthorizationPolicy(policy)), true) = (lab.cluster.facts.last_mut(), is_allowed) {
+            policy.rules.push(AuthorizationRule::default());
+        }
+        let mut app = lab.connect_captured(WEB, "10.244.1.20:9400");
+        lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
+        let mut up = lab.connect_upstream(WEB, "10.244.1.20:9400", ES);
+        lab.wire.send(&mut up, Sender::Client, &payloads::mesh_tls("es.search.svc.cluster.local", 9400));
+        lab.wire.send(&mut up, Sender::Server, &payloads::SERVER_HELLO);
+        if is_reset {
+            lab.wire.reset(&up, Sender::Server);
+        } else {
+            lab.wire.close(&up, Sender::Server);
+        }
+        lab.wire.close(&app, Sender::Server);
+        let reason = flows(&lab.records_of(&[WEB]))[0].verdict.reason;
+        assert_eq!(reason, (!is_allowed).then_some(Reason::AuthorizationDenied), "reset: {is_reset}");
+    }
 }
 
 #[test]
