@@ -8,7 +8,7 @@
 
 mod message;
 
-use aya_ebpf::bindings::{BPF_ANY, BPF_F_NO_PREALLOC, BPF_NOEXIST, BPF_RB_NO_WAKEUP};
+use aya_ebpf::bindings::{BPF_F_NO_PREALLOC, BPF_NOEXIST, BPF_RB_NO_WAKEUP};
 use aya_ebpf::helpers::generated::{
     bpf_get_socket_cookie, bpf_get_socket_uid, bpf_skb_ancestor_cgroup_id, bpf_skb_cgroup_id,
 };
@@ -18,13 +18,13 @@ use aya_ebpf::programs::SkBuffContext;
 use aya_ebpf::{EbpfContext, Global};
 use tracer_common::direction::SENT;
 use tracer_common::dns::{
-    DnsClient, DnsTry, NAME_BYTES, NameKey, NameState, PROXY_PORT, QUESTION_LIFETIME_NS, QuestionKey, SHORT_NAME_BYTES,
-    budget, rcode, try_flags,
+    DnsClient, DnsTry, LabelState, NAME_BYTES, NameKey, NameState, PROXY_PORT, QUESTION_LIFETIME_NS, QuestionKey,
+    SHORT_NAME_BYTES, budget, rcode, total, try_flags,
 };
 use tracer_common::{SocketInfo, cgroup_scope};
 
 use crate::kernel_structs::tcp_state::ESTABLISHED;
-use crate::kernel_structs::{read_netns_at, read_proxy_flag_at};
+use crate::kernel_structs::{read_netns_at, read_original_destination, read_proxy_flag_at};
 use crate::packet::socket_state;
 use crate::ring::{atomic_add, now};
 use crate::{is_idle, scope};
@@ -43,23 +43,21 @@ static DNS_CLIENTS: LruHashMap<u64, DnsClient> = LruHashMap::with_max_entries(1,
 #[map]
 static DNS_NAMES: LruHashMap<NameKey, NameState> = LruHashMap::with_max_entries(1, 0);
 
-/// The time of the last miss, by the first label of its name.
 #[map]
-static DNS_LABELS: LruHashMap<NameKey, u64> = LruHashMap::with_max_entries(1, 0);
+static DNS_LABELS: LruHashMap<NameKey, LabelState> = LruHashMap::with_max_entries(1, 0);
 
 /// The names whose NXDOMAIN was only a step of a search that succeeded. The daemon adds them.
 #[map]
 static DNS_HARMLESS: LruHashMap<NameKey, u8> = LruHashMap::with_max_entries(1, 0);
 
-/// The sum of `DnsClient::unread` of all clients. The daemon reads the clients only if it has changed.
 #[map]
-static DNS_UNREAD: Array<u64> = Array::with_max_entries(1, 0);
+static DNS_TOTALS: Array<u64> = Array::with_max_entries(total::COUNT, 0);
 
 /// Zeros, from which new entries of the maps are copied. The stack has no room for them.
 #[map]
 static DNS_BLANK: Array<DnsTry> = Array::with_max_entries(1, 0);
 
-/// The verifier allows no arithmetic on the pointer to a packet's socket. After a way through this map, it is a number.
+/// The verifier allows no arithmetic on the pointer to a packet or its socket. After a way through this map, it is a number.
 #[map]
 static DNS_SOCKET: PerCpuArray<u64> = PerCpuArray::with_max_entries(2, 0);
 
@@ -73,6 +71,8 @@ const MAX_MESSAGES: usize = 4;
 const MAX_LEVELS: i32 = 16;
 
 const SECOND: u64 = 1_000_000_000;
+/// A time that fills every budget.
+const LONG_IDLE_SECONDS: i64 = 1 << 16;
 /// How long a question for A, or an answer with an AAAA record, shows that a client makes do with this family.
 const FAMILY_MEMORY: u64 = 60 * SECOND;
 
@@ -191,7 +191,11 @@ fn note_question(ctx: &SkBuffContext, transport: Transport, message: &Message) -
         return None;
     }
     let key = question_key(ctx, message);
-    let server = hash_server(destination, transport.destination_port);
+    let server = match to_number(ctx.skb.skb.addr(), 0).and_then(read_original_destination) {
+        Some((original, port)) if transport.is_ipv6 => hash_server(original, port),
+        Some(([original, _], port)) => hash_server([0, original << 32 | 0xffff_0000], port),
+        None => hash_server(destination, transport.destination_port),
+    };
     if let Some(known) = DNS_QUESTIONS.get_ptr_mut(key) {
         // SAFETY: an entry of a map.
         let servers = unsafe { &mut (*known).servers };
@@ -253,14 +257,16 @@ fn write_socket(
 #[inline(always)]
 fn note_answer(ctx: &SkBuffContext, transport: Transport, message: &Message) -> Option<()> {
     let (key, at) = (question_key(ctx, message), now());
-    let is_found = message.code == rcode::NO_ERROR && (message.has_records || message.is_truncated);
+    let is_whole = message.code == rcode::NO_ERROR && !message.is_truncated;
+    let target = if is_whole { message.find_bare_alias(ctx).unwrap_or(0) } else { 0 };
+    let is_found = message.code == rcode::NO_ERROR && (message.records != 0 && target == 0 || message.is_truncated);
     let id = client_id(ctx, socket_address(ctx, 1)?);
-    // SAFETY: an entry of a map.
-    let client = unsafe { &mut *DNS_CLIENTS.get_ptr_mut(id)? };
     let Some(question) = DNS_QUESTIONS.get_ptr_mut(key) else {
+        // SAFETY: an entry of a map.
+        let client = unsafe { &mut *DNS_CLIENTS.get_ptr_mut(id)? };
         // If the question found no room, the misses before it must not look like a failure.
         let may_be_asked = is_found && is_recent(client.skipped_at, at, QUESTION_LIFETIME_NS);
-        let answer = Answer { ctx, message, question: DNS_BLANK.get(0)?, id, at };
+        let answer = Answer { ctx, message, question: DNS_BLANK.get(0)?, id, at, target };
         return if may_be_asked { answer.note_success(client, transport) } else { None };
     };
     // SAFETY: an entry of a map.
@@ -269,7 +275,14 @@ fn note_answer(ctx: &SkBuffContext, transport: Transport, message: &Message) -> 
         return None;
     }
     question.answered_at = at;
-    let answer = Answer { ctx, message, question, id, at };
+    let client = add_client(id)?;
+    if client.refilled_at == 0 {
+        // The map has evicted the client since its question. The next question finds its place again.
+        add_to_budgets(client, LONG_IDLE_SECONDS);
+        client.refilled_at = 1;
+    }
+    client.answered_at = at;
+    let answer = Answer { ctx, message, question, id, at, target };
     if is_found {
         answer.note_success(client, transport);
     } else if question.flags & try_flags::OPTIONAL == 0 {
@@ -285,8 +298,9 @@ fn note_answer(ctx: &SkBuffContext, transport: Transport, message: &Message) -> 
 
 /// Returns whether an answer can be from a server that the client has asked.
 ///
-/// The probes read a question after NAT, and its answer after the reversal. So the addresses differ behind a DNS proxy, and
-/// for a pod in the node's network, which has no address of a pod. For a connected socket, the kernel has compared them.
+/// The probes read a question after NAT, and its answer after the reversal. Unless conntrack has shown the original
+/// address, they differ behind a DNS proxy, and for a pod in the node's network, which has no address of a pod.
+/// For a connected socket, the kernel has compared them.
 #[inline(always)]
 fn is_from_asked_server(ctx: &SkBuffContext, transport: Transport, question: &DnsTry) -> Option<bool> {
     let [source, destination] = transport.addresses(ctx)?;
@@ -310,6 +324,8 @@ struct Answer<'a> {
     /// The client's id.
     id: u64,
     at: u64,
+    /// `DnsTry::target_label`.
+    target: u64,
 }
 
 impl Answer<'_> {
@@ -327,7 +343,8 @@ impl Answer<'_> {
             let _ = DNS_HARMLESS.remove(name);
         }
         // SAFETY: an aligned word of a map.
-        let missed_at = DNS_LABELS.get_ptr(self.key(self.message.label_hash)).map_or(0, |at| unsafe { *at });
+        let missed_at =
+            DNS_LABELS.get_ptr(self.key(self.message.label_hash)).map_or(0, |label| unsafe { (*label).missed_at });
         let is_due = is_new_ipv6 || missed_at != 0 && missed_at != state.reported_for;
         if is_due && self.report(client, budget::SUCCESSES, try_flags::FOUND) {
             state.reported_for = missed_at;
@@ -342,7 +359,8 @@ impl Answer<'_> {
             rcode::NAME_ERROR => DNS_HARMLESS.get_ptr(name).is_some(),
             // SAFETY: an entry of a map.
             rcode::NO_ERROR => DNS_NAMES.get_ptr(name).is_some_and(|state| unsafe {
-                self.message.family == 0 && is_recent((*state).worked_at[1], self.at, FAMILY_MEMORY)
+                let [ipv4, ipv6] = (*state).worked_at;
+                is_recent(if self.message.family == 0 { ipv6 } else { ipv4 }, self.at, FAMILY_MEMORY)
             }),
             _ => false,
         };
@@ -352,7 +370,10 @@ impl Answer<'_> {
                 return None;
             }
             // This follows the record, so that each success that it causes is behind the miss in the ring.
-            let _ = DNS_LABELS.insert(self.key(self.message.label_hash), self.at, u64::from(BPF_ANY));
+            add_entry(&DNS_LABELS, &self.key(self.message.label_hash))?.note_miss(self.at);
+            if self.target != 0 {
+                add_entry(&DNS_LABELS, &self.key(self.target))?.note_miss(self.at);
+            }
         }
         add_name(&name)?.answered_at = self.at;
         Some(())
@@ -385,11 +406,12 @@ impl Answer<'_> {
     #[inline(always)]
     fn write<const N: usize>(&self, flags: u8) -> bool {
         let Some(mut entry) = DNS_TRIES.reserve::<DnsTry<N>>(0) else { return false };
-        let (record, Self { ctx, message, question, id, at }) = (entry.as_mut_ptr(), *self);
+        let (record, Self { ctx, message, question, id, at, target }) = (entry.as_mut_ptr(), *self);
         // SAFETY: `record` points at a reserved record of this very type, whose `name` is aligned to eight bytes.
         let is_copied = unsafe {
             ((*record).asked_at, (*record).answered_at, (*record).client) = (question.asked_at, at, id);
             ((*record).name_hash, (*record).label_hash) = (message.name_hash, message.label_hash);
+            (*record).target_label = target;
             copy_socket(&question.socket, &raw mut (*record).socket);
             ((*record).id, (*record).code) = (message.id, message.code);
             (*record).flags = flags | question.flags | if message.family == 0 { 0 } else { try_flags::IPV6 };
@@ -407,10 +429,16 @@ impl Answer<'_> {
 /// Returns the memory address of the packet's socket. Each direction has a slot, because one can interrupt the other.
 #[inline(always)]
 fn socket_address(ctx: &SkBuffContext, slot: u32) -> Option<u64> {
+    // SAFETY: a checked load of the context.
+    to_number(unsafe { (*ctx.skb.skb).__bindgen_anon_2.sk.addr() }, slot)
+}
+
+#[inline(always)]
+fn to_number(pointer: usize, slot: u32) -> Option<u64> {
     let place = DNS_SOCKET.get_ptr_mut(slot)?;
-    // SAFETY: a checked load of the context, and an aligned word of a map.
+    // SAFETY: an aligned word of a map.
     unsafe {
-        place.write_volatile((*ctx.skb.skb).__bindgen_anon_2.sk.addr() as u64);
+        place.write_volatile(pointer as u64);
         Some(place.read_volatile())
     }
 }
@@ -436,7 +464,12 @@ fn add_client(id: u64) -> Option<&'static mut DnsClient> {
 
 #[inline(always)]
 fn add_name(key: &NameKey) -> Option<&'static mut NameState> {
-    add_entry(&DNS_NAMES, key)
+    let state = add_entry(&DNS_NAMES, key)?;
+    if state.answered_at | state.worked_at[1] == 0 {
+        // SAFETY: an aligned word of a map.
+        unsafe { atomic_add(DNS_TOTALS.get_ptr_mut(total::NAMES)?, 1) };
+    }
+    Some(state)
 }
 
 /// Returns an entry of a map. A new one has only zeros.
@@ -459,7 +492,7 @@ fn refill(ctx: &SkBuffContext, client: &mut DnsClient, at: u64) {
     if is_recent(client.refilled_at, at, SECOND) {
         return;
     }
-    let seconds = if client.refilled_at == 0 { 1 << 16 } else { ((at - client.refilled_at) / SECOND) as i64 };
+    let seconds = if client.refilled_at == 0 { LONG_IDLE_SECONDS } else { ((at - client.refilled_at) / SECOND) as i64 };
     let mut place = scope::outermost_place();
     for level in 0..MAX_LEVELS {
         // SAFETY: the helper takes the program's own context, and returns 0 beyond the socket's own cgroup.
@@ -471,10 +504,15 @@ fn refill(ctx: &SkBuffContext, client: &mut DnsClient, at: u64) {
         place = if own == cgroup_scope::UNKNOWN { place } else { own };
     }
     client.place = u32::from(place);
+    add_to_budgets(client, seconds);
+    client.refilled_at = at;
+}
+
+#[inline(always)]
+fn add_to_budgets(client: &mut DnsClient, seconds: i64) {
     for (left, (size, gain)) in client.budgets.iter_mut().zip(budget::LIMITS) {
         *left = (*left as i64 + seconds * gain).min(size) as u64;
     }
-    client.refilled_at = at;
 }
 
 /// Takes one from a budget. Returns false if it is used up.
@@ -493,7 +531,7 @@ fn count_unread(client: &mut DnsClient, budget: usize) -> Option<()> {
     // SAFETY: aligned words of maps.
     unsafe {
         atomic_add(&raw mut client.unread[budget], 1);
-        atomic_add(DNS_UNREAD.get_ptr_mut(0)?, 1);
+        atomic_add(DNS_TOTALS.get_ptr_mut(total::UNREAD)?, 1);
     }
     Some(())
 }

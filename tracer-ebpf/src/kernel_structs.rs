@@ -450,6 +450,21 @@ pub fn read_netns_at(address: u64) -> u32 {
     read_at_address(address, &SOCK__NET).and_then(|net| read_at_address(net, &NET__INUM)).unwrap_or(0)
 }
 
+/// Returns the destination that the packet at `address` had before NAT, if conntrack follows it. An IPv4 address is in the
+/// first four bytes.
+#[inline(always)]
+pub fn read_original_destination(address: u64) -> Option<([u64; 2], u16)> {
+    // The low bits of `_nfct` are an `enum ip_conntrack_info`.
+    const INFO_BITS: u64 = 7;
+    const IS_REPLY: u64 = 3;
+    let entry: u64 = read_at_address(address, &SK_BUFF__NFCT)?;
+    if entry == 0 || entry & INFO_BITS >= IS_REPLY || NF_CONN__TUPLES.load() == ABSENT {
+        return None;
+    }
+    let original = (entry & !INFO_BITS) + u64::from(NF_CONN__TUPLES.load());
+    Some((read_at_address(original, &TUPLE__ADDRESS)?, u16::from_be(read_at_address(original, &TUPLE__PORT)?)))
+}
+
 /// Returns whether a listener has created the socket at `address`. Such a socket inherits the limit of the accept queue.
 #[inline(always)]
 pub fn is_accepted_at(address: u64) -> Option<bool> {

@@ -49,6 +49,8 @@ pub struct DnsTry<const N: usize = NAME_BYTES> {
     pub client: u64,
     pub name_hash: u64,
     pub label_hash: u64,
+    /// If the answer has a CNAME and no address, the hash of the first label of its target. Otherwise 0.
+    pub target_label: u64,
     /// `remote` is the address on the wire, so it is the DNS proxy if the question was redirected.
     pub socket: SocketInfo,
     /// A hash of each address to which the question was sent, or 0.
@@ -68,7 +70,7 @@ pub mod try_flags {
     pub const IPV6: u8 = 2;
     /// The client also asks for A, so a failure of this question is no failure of its look-up.
     pub const OPTIONAL: u8 = 4;
-    /// The answer has a record, or was truncated because it has too many.
+    /// The answer has an address, or was truncated because it has too many.
     pub const FOUND: u8 = 8;
 }
 
@@ -86,10 +88,38 @@ pub mod rcode {
 pub struct NameState {
     /// The time of the last answer that was not optional.
     pub answered_at: u64,
-    /// The times of the last answers with a record, for A and for AAAA.
+    /// The times of the last answers with an address, for A and for AAAA.
     pub worked_at: [u64; 2],
     /// The time of the miss after which a success of this name was last reported.
     pub reported_for: u64,
+}
+
+/// The misses of the names with one first label. While this entry exists, the successes of these names are reported.
+#[repr(C)]
+#[derive(Clone, Copy, Default)]
+pub struct LabelState {
+    /// The time of the first miss. It begins again after an eviction.
+    pub since: u64,
+    pub missed_at: u64,
+}
+
+impl LabelState {
+    #[inline(always)]
+    pub fn note_miss(&mut self, at: u64) {
+        if self.since == 0 || at < self.since {
+            self.since = at;
+        }
+        self.missed_at = at;
+    }
+}
+
+/// The indexes of the map `DNS_TOTALS`.
+pub mod total {
+    /// The sum of `DnsClient::unread` of all clients. The daemon reads the clients only if it has changed.
+    pub const UNREAD: u32 = 0;
+    /// The entries that were added to `DNS_NAMES`.
+    pub const NAMES: u32 = 1;
+    pub const COUNT: u32 = 2;
 }
 
 /// The budgets of one client, and what it has exceeded them by.
@@ -105,6 +135,8 @@ pub struct DnsClient {
     pub skipped_at: u64,
     /// The time of the last question for A.
     pub asked_ipv4_at: u64,
+    /// The time of the last answer to any question.
+    pub answered_at: u64,
     /// The socket of the last question or answer that was not read.
     pub socket: SocketInfo,
     /// A value of [`crate::cgroup_scope`].
@@ -130,7 +162,8 @@ pub mod budget {
 const _: () = {
     assert!(size_of::<NameKey>() == 16);
     assert!(size_of::<QuestionKey>() == 24);
-    assert!(size_of::<DnsTry>() == 120 + NAME_BYTES);
+    assert!(size_of::<DnsTry>() == 128 + NAME_BYTES);
+    assert!(size_of::<LabelState>() == 16);
     assert!(size_of::<NameState>() == 32);
-    assert!(size_of::<DnsClient>() == 144);
+    assert!(size_of::<DnsClient>() == 152);
 };

@@ -23,6 +23,7 @@ const NO_ICMP: Option<&str> =
     Some("whether a RST or an ICMP error refused a connect, and an ICMP error that the application has fetched");
 const NO_OPEN_SOCKETS: Option<&str> = Some("sockets that were open before the daemon started");
 const NO_ACCEPT_QUEUE: Option<&str> = Some("SYNs that a full accept queue drops");
+const NO_NAT: Option<&str> = Some("the address of a DNS server before NAT");
 const NO_DROPS: Option<&str> = Some("dropped packets");
 const NO_NETNS: Option<&str> = Some("the pod in which a packet without a socket was dropped");
 
@@ -75,6 +76,10 @@ macro_rules! with_kernel_fields {
             SK_BUFF__TAIL: "sk_buff", "tail", NO_DROPS;
             SK_BUFF__SK: "sk_buff", "sk", Some("the socket that sent a dropped packet");
             SK_BUFF__DEV: "sk_buff", "dev", NO_NETNS;
+            SK_BUFF__NFCT: "sk_buff", "_nfct", NO_NAT;
+            NF_CONN__TUPLES: "nf_conn", "tuplehash", NO_NAT;
+            TUPLE__ADDRESS: "nf_conntrack_tuple_hash", "tuple.dst.u3", NO_NAT;
+            TUPLE__PORT: "nf_conntrack_tuple_hash", "tuple.dst.u", NO_NAT;
             SK_BUFF__CB: "sk_buff", "cb", NO_ICMP;
             SOCK_EXTERR_SKB__ERRNO: "sock_exterr_skb", "ee.ee_errno", NO_ICMP;
             NET_DEVICE__NET: "net_device", "nd_net.net", NO_NETNS;

@@ -124,7 +124,7 @@ impl LookupJudge {
                 )
             );
             if result.is_denial() || is_of_cluster {
-                return found(Reason::DnsNameNotFound, diagnosis);
+                return found(Reason::DnsNameNotFound, note_early_stop(index, event, pod, diagnosis));
             }
         }
         // A DNS proxy turns the silence of its server into SERVFAIL.
@@ -161,6 +161,21 @@ impl LookupJudge {
             self.diagnoses.insert(key, (event.at, diagnosis.clone()));
         }
         diagnosis
+    }
+}
+
+/// Adds where a search has stopped. That is the cause for a name from outside the cluster, which DNS was never asked for.
+fn note_early_stop(index: &Index, event: &LookupEvent, pod: Option<&Arc<Pod>>, known: NameDiagnosis) -> NameDiagnosis {
+    let Lookup { name, result, .. } = &event.lookup;
+    let is_outside = matches!(known.cause, Some(Cause::OutsideName | Cause::ServiceEntryHost));
+    let is_first_name = is_outside
+        && *result == LookupResult::NoAddress
+        && pod.is_some_and(|pod| strip_own_domain(index, name, pod).is_some());
+    let Some(last) = event.stopped_at.as_ref().or(is_first_name.then_some(name)) else { return known };
+    NameDiagnosis {
+        cause: if is_outside { Some(Cause::SearchEndedEarly) } else { known.cause },
+        details: format!("The search ended at \"{last}\". {}", known.details),
+        service: known.service,
     }
 }
 
@@ -222,7 +237,7 @@ fn to_record(
     service: Option<ObjectKey>,
     finding: Option<LookupFinding>,
 ) -> FlowRecord {
-    let LookupEvent { at, since, socket, lookup, count, has_denial: _ } = event;
+    let LookupEvent { at, since, socket, lookup, count, has_denial: _, stopped_at: _ } = event;
     let server_owner = if socket.remote.ip.is_loopback() { owner } else { index.address_owner(socket.remote.ip, *at) };
     let mut server = party(socket.remote, server_owner, None);
     if let Some(service) = service {

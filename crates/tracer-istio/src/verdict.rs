@@ -197,7 +197,7 @@ codes! {
         PolicyIngress = "policy-ingress",
         /// For `network-policy-denied`: the policies of a pod in ambient mode do not admit its node's probes.
         ProbeAddress = "probe-address",
-        /// For `dns-name-not-found`, like the next seven.
+        /// For `dns-name-not-found`, like the next eight.
         ServiceMissing = "service-missing",
         ServiceInOtherNamespace = "service-in-other-namespace",
         NoReadyPod = "no-ready-pod",
@@ -206,6 +206,7 @@ codes! {
         ServiceExists = "service-exists",
         ServiceEntryHost = "service-entry-host",
         OutsideName = "outside-name",
+        SearchEndedEarly = "search-ended-early",
         /// For `dns-no-answer`: the server has answered other questions of the same look-up.
         OtherNamesAnswered = "other-names-answered",
         /// For `dns-server-error`, like the next one.

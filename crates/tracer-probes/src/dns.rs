@@ -3,14 +3,16 @@
 mod lookups;
 mod name;
 mod search;
+mod shortcuts;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 
 use aya::Pod;
 use aya::maps::{Array, HashMap, MapData, RingBuf};
 use tracer_common::dns::{
-    DnsClient, DnsTry, NameKey, NameState, QUESTION_LIFETIME_NS, QuestionKey, budget, rcode, try_flags,
+    DnsClient, DnsTry, LabelState, NameKey, NameState, QUESTION_LIFETIME_NS, QuestionKey, budget, rcode, total,
+    try_flags,
 };
 use tracer_common::{SocketInfo, socket_flags};
 use tracer_engine::socket::{LookupEvent, LookupResult, Socket, SocketOwner};
@@ -27,7 +29,7 @@ pub(super) fn list_map_sizes() -> [(&'static str, u32, u32); 6] {
         ("DNS_TRIES", 1 << 20, 1 << 16),
         ("DNS_QUESTIONS", MAX_QUESTIONS, 1),
         ("DNS_CLIENTS", size_lru_map(MAX_CLIENTS), 1),
-        ("DNS_NAMES", size_lru_map(8192), 1),
+        ("DNS_NAMES", size_lru_map(MAX_NAMES), 1),
         ("DNS_LABELS", size_lru_map(4096), 1),
         ("DNS_HARMLESS", size_lru_map(8192), 1),
     ]
@@ -35,6 +37,9 @@ pub(super) fn list_map_sizes() -> [(&'static str, u32, u32); 6] {
 
 const MAX_QUESTIONS: u32 = 8192;
 const MAX_CLIENTS: u32 = 2048;
+const MAX_NAMES: u32 = 8192;
+/// More reads than a search waits for its verdict.
+const KEPT_READS: usize = 32;
 /// More records than the ring can hold. It ends a read while the probes keep writing.
 const MAX_TRIES: usize = 8192;
 
@@ -49,7 +54,7 @@ macro_rules! plain_data {
         unsafe impl Pod for InMap<$structure> {}
     )+};
 }
-plain_data!(NameKey, NameState, QuestionKey, DnsTry, DnsClient);
+plain_data!(LabelState, NameKey, NameState, QuestionKey, DnsTry, DnsClient);
 
 /// The maps of `tracer-ebpf/src/dns.rs`.
 pub(super) struct DnsMaps {
@@ -57,9 +62,11 @@ pub(super) struct DnsMaps {
     pub questions: HashMap<MapData, InMap<QuestionKey>, InMap<DnsTry>>,
     pub clients: HashMap<MapData, u64, InMap<DnsClient>>,
     pub names: HashMap<MapData, InMap<NameKey>, InMap<NameState>>,
-    pub labels: HashMap<MapData, InMap<NameKey>, u64>,
+    pub labels: HashMap<MapData, InMap<NameKey>, InMap<LabelState>>,
     pub harmless: HashMap<MapData, InMap<NameKey>, u8>,
-    pub unread: Array<MapData, u64>,
+    pub totals: Array<MapData, u64>,
+    /// `total::NAMES` at the latest reads, the newest first.
+    pub name_counts: VecDeque<(Ktime, u64)>,
 }
 
 pub(super) struct DnsReader {
@@ -88,6 +95,8 @@ impl DnsReader {
     /// It reads the questions before the ring. In the other order, it could miss a question whose answer arrives between
     /// the two reads.
     pub(super) fn take_events(&mut self, now: Ktime) -> Vec<LookupEvent> {
+        self.maps.name_counts.truncate(KEPT_READS);
+        self.maps.name_counts.push_front((now, self.maps.count_names()));
         let mut tries = self.take_slow_questions(now);
         for _ in 0..MAX_TRIES {
             let Some(record) = self.maps.tries.next() else { break };
@@ -122,13 +131,16 @@ impl DnsReader {
             let _ = self.maps.questions.remove(&key);
         }
         for one in slow.values() {
-            let _ = self.maps.labels.insert(InMap(NameKey { hash: one.label, ..one.key }), now.0, 0);
+            let key = InMap(NameKey { hash: one.label, ..one.key });
+            let mut label = self.maps.labels.get(&key, 0).map(|label| label.0).unwrap_or_default();
+            label.note_miss(one.asked.0);
+            let _ = self.maps.labels.insert(key, InMap(LabelState { missed_at: now.0, ..label }), 0);
         }
         slow.into_values().collect()
     }
 
     fn note_unread(&mut self, now: Ktime) {
-        let total = self.maps.unread.get(&0, 0).unwrap_or_default();
+        let total = self.maps.totals.get(&total::UNREAD, 0).unwrap_or_default();
         if std::mem::replace(&mut self.unread.0, total) == total {
             return;
         }
@@ -148,7 +160,24 @@ impl DnsReader {
     }
 }
 
+impl DnsMaps {
+    fn count_names(&self) -> u64 {
+        self.totals.get(&total::NAMES, 0).unwrap_or_default()
+    }
+}
+
 impl NameTable for DnsMaps {
+    fn has_lost_label(&self, label: NameKey, since: Ktime) -> bool {
+        !self.labels.get(&InMap(label), 0).is_ok_and(|label| label.0.since <= since.0)
+    }
+
+    fn may_have_lost_answer(&self, name: NameKey, since: Ktime) -> bool {
+        let before = self.name_counts.iter().find(|(at, _)| *at <= since).map_or(0, |(_, count)| *count);
+        self.count_names().saturating_sub(before) >= u64::from(MAX_NAMES / 2)
+            && self.names.get(&InMap(name), 0).is_err()
+            && !self.clients.get(&name.client, 0).is_ok_and(|client| client.0.answered_at < since.0)
+    }
+
     fn state(&self, name: NameKey) -> NameState {
         self.names.get(&InMap(name), 0).map(|state| state.0).unwrap_or_default()
     }
@@ -179,8 +208,20 @@ fn decode_record(record: &[u8]) -> Option<NameTry> {
 
 /// Returns `None` if the name is invalid. No resolver sends such a question.
 fn to_try(wire: &DnsTry) -> Option<NameTry> {
-    let DnsTry { asked_at, answered_at, client, name_hash, label_hash, socket, servers: _, id, flags, code, name } =
-        wire;
+    let DnsTry {
+        asked_at,
+        answered_at,
+        client,
+        name_hash,
+        label_hash,
+        target_label,
+        socket,
+        servers: _,
+        id,
+        flags,
+        code,
+        name,
+    } = wire;
     let result = match *code {
         _ if *answered_at == 0 => LookupResult::NoAnswer,
         _ if flags & try_flags::FOUND != 0 => LookupResult::Resolved,
@@ -194,6 +235,8 @@ fn to_try(wire: &DnsTry) -> Option<NameTry> {
         name: parse_name(name)?,
         key: NameKey { client: *client, hash: *name_hash },
         label: *label_hash,
+        target_label: Some(*target_label).filter(|label| *label != 0),
+        is_of_target: false,
         id: *id,
         result,
         asked: Ktime(if *asked_at == 0 { *answered_at } else { *asked_at }),

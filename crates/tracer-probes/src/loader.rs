@@ -357,7 +357,8 @@ fn take_dns_maps(object: &mut Ebpf) -> Result<DnsMaps, ProbeError> {
         names: take_map(object, "DNS_NAMES")?,
         labels: take_map(object, "DNS_LABELS")?,
         harmless: take_map(object, "DNS_HARMLESS")?,
-        unread: take_map(object, "DNS_UNREAD")?,
+        totals: take_map(object, "DNS_TOTALS")?,
+        name_counts: std::collections::VecDeque::new(),
     })
 }
 

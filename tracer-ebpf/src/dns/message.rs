@@ -1,4 +1,4 @@
-//! Finds DNS messages in a packet, and reads their header and their question. It never reads an answer's records.
+//! Finds DNS messages in a packet, and reads their header, their question and the types of an answer's records.
 
 use core::ffi::c_void;
 use core::mem::MaybeUninit;
@@ -22,8 +22,16 @@ const HASH_START: u64 = 0xcbf2_9ce4_8422_2325;
 const HASH_PRIME: u64 = 0x100_0000_01b3;
 
 /// The type and class of the questions for A and for AAAA.
-const QUESTION_A: [u8; 4] = [0, 1, 0, 1];
-const QUESTION_AAAA: [u8; 4] = [0, 28, 0, 1];
+const QUESTION_A: [u8; 4] = [0, TYPE_A, 0, 1];
+const QUESTION_AAAA: [u8; 4] = [0, TYPE_AAAA, 0, 1];
+
+const TYPE_A: u8 = 1;
+const TYPE_CNAME: u8 = 5;
+const TYPE_AAAA: u8 = 28;
+/// A length of a label from this value on begins a compression pointer.
+const POINTER: u8 = 0xc0;
+/// The number of labels and records of an answer that are searched for an address.
+const MAX_RECORD_STEPS: usize = 48;
 
 /// The transport header of a UDP datagram or a TCP segment.
 #[derive(Clone, Copy)]
@@ -42,7 +50,7 @@ pub struct Message {
     pub id: u16,
     pub is_answer: bool,
     pub is_truncated: bool,
-    pub has_records: bool,
+    pub records: u16,
     pub code: u8,
     /// 0 for A, and 1 for AAAA.
     pub family: u32,
@@ -127,7 +135,7 @@ impl Message {
             return None;
         }
         let name_offset = at + DNS_HEADER;
-        let (name_hash, label_hash, name_length) = hash_name(ctx, name_offset)?;
+        let (name_hash, label_hash, name_length) = hash_name::<true>(ctx, name_offset)?;
         let family = match ctx.load((name_offset + name_length) as usize).ok()? {
             QUESTION_A => 0,
             QUESTION_AAAA => 1,
@@ -137,7 +145,7 @@ impl Message {
             id: u16::from_be_bytes([header[0], header[1]]),
             is_answer: header[2] & 0x80 != 0,
             is_truncated: header[2] & 2 != 0,
-            has_records: header[6] | header[7] != 0,
+            records: u16::from_be_bytes([header[6], header[7]]),
             code: header[3] & 0xf,
             family,
             name_hash,
@@ -145,6 +153,45 @@ impl Message {
             name_offset,
             name_length,
         })
+    }
+
+    /// Returns the hash of the first label of the last CNAME's target, if the answer surely has no address.
+    #[inline(always)]
+    pub fn find_bare_alias(&self, ctx: &SkBuffContext) -> Option<u64> {
+        let mut at = self.find_last_target(ctx)?;
+        let [first, second]: [u8; 2] = ctx.load(at as usize).ok()?;
+        if first >= POINTER {
+            at = self.name_offset - DNS_HEADER + u32::from(u16::from_be_bytes([first & !POINTER, second]));
+        }
+        hash_name::<false>(ctx, at).map(|(_, label, _)| label)
+    }
+
+    /// Returns `None` at the first address, and if the records go on beyond the packet or the limit.
+    #[inline(always)]
+    fn find_last_target(&self, ctx: &SkBuffContext) -> Option<u32> {
+        let (mut at, mut left, mut target) = (self.name_offset + self.name_length + 4, self.records, 0);
+        for _ in 0..MAX_RECORD_STEPS {
+            if left == 0 {
+                return (target != 0).then_some(target);
+            }
+            let length: u8 = ctx.load(at as usize).ok()?;
+            if (1..POINTER).contains(&length) {
+                at += 1 + u32::from(length);
+                continue;
+            }
+            at += 1 + u32::from(length >> 7);
+            // The type, the class, the TTL and the length of the data.
+            let head: [u8; 10] = ctx.load(at as usize).ok()?;
+            at += 10;
+            match head {
+                [0, TYPE_A | TYPE_AAAA, ..] => return None,
+                [0, TYPE_CNAME, ..] => target = at,
+                _ => {}
+            }
+            at += u32::from(u16::from_be_bytes([head[8], head[9]]));
+            left -= 1;
+        }
+        None
     }
 
     /// Copies the question's name, and nothing behind it.
@@ -163,12 +210,13 @@ impl Message {
     }
 }
 
-/// Returns the hashes of a name and of its first label, and the name's length with the final zero.
+/// Returns the hashes of a name and of its first label, and the name's length with the final zero. Without
+/// `IS_WHOLE`, it reads only the first label.
 ///
 /// The name ends at its first zero byte. This function follows no compression pointer, because the first name of a
 /// message has nothing to point at.
 #[inline(always)]
-fn hash_name(ctx: &SkBuffContext, at: u32) -> Option<(u64, u64, u32)> {
+fn hash_name<const IS_WHOLE: bool>(ctx: &SkBuffContext, at: u32) -> Option<(u64, u64, u32)> {
     let add = |hash: u64, byte: u8| (hash ^ u64::from(byte | 0x20)).wrapping_mul(HASH_PRIME);
     // An initializer would become a call of `memset`. In a program with any call, Linux 6.1 tracks all numbers exactly,
     // and exceeds its limit.
@@ -191,6 +239,9 @@ fn hash_name(ctx: &SkBuffContext, at: u32) -> Option<(u64, u64, u32)> {
         if index >= usize::from(byte(0)) {
             break;
         }
+    }
+    if !IS_WHOLE {
+        return Some((0, label_hash, 0));
     }
     let mut hash = HASH_START;
     for index in 0..NAME_BYTES - 1 {

@@ -16,6 +16,8 @@ pub struct LookupEvent {
     pub count: u64,
     /// Whether a server has denied another name of the same search, and so can be reached.
     pub has_denial: bool,
+    /// The name with a search domain, if the resolver stopped at its empty answer and never asked for the name itself.
+    pub stopped_at: Option<Name>,
 }
 
 /// A name, and what became of its look-up.

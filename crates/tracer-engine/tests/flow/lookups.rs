@@ -1,7 +1,7 @@
 //! The reasons and causes of DNS look-ups that failed.
 
 use crate::lab::{Cluster, Lab, endpoint, key};
-use LookupResult::{NoAnswer, NoSuchName, OtherError, Refused, Resolved, ServerFailure};
+use LookupResult::{NoAddress, NoAnswer, NoSuchName, OtherError, Refused, Resolved, ServerFailure};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tracer_engine::record::{FlowRecord, Record, VerdictScope};
@@ -54,7 +54,7 @@ fn event(name: &str, result: LookupResult, server: &str) -> LookupEvent {
     let socket = Socket { cookie: Cookie(0), local: endpoint("10.244.1.40:4000"), remote: endpoint(server), owner };
     let (at, lookup) =
         (Ktime(0) + Duration::from_mins(1), Lookup { name: name.into(), result, other_names: false, is_tcp: false });
-    LookupEvent { at, since: at, socket, lookup, count: 3, has_denial: result.is_denial() }
+    LookupEvent { at, since: at, socket, lookup, count: 3, has_denial: result.is_denial(), stopped_at: None }
 }
 
 fn engine(cluster: &Cluster) -> Engine {
@@ -134,6 +134,16 @@ fn explains_each_reason_and_cause() {
     let mut many = event("sevrer", NoSuchName, DNS);
     many.lookup.other_names = true;
     check(None, many, "dns-name-not-found", "many names, such as \"sevrer\", got NXDOMAIN from 10.96.0.10:53.");
+
+    let stopped = |name, last: &str| LookupEvent { stopped_at: Some(last.into()), ..event(name, NoAddress, DNS) };
+    let [early, outside, alias] =
+        ["search-ended-early", "outside-name", "external-name"].map(|cause| format!("dns-name-not-found/{cause}"));
+    check(None, stopped("a.example", "a.example.corp"), &early, "The search ended at \"a.example.corp\".");
+    check(None, event("api.a.example.shop.svc.cluster.local", NoAddress, DNS), &early, ".cluster.local\".");
+    check(None, event("a.example", NoAddress, DNS), &outside, "without an address from 10.96.0.10:53.");
+    check(None, stopped("sevrer", "sevrer.corp"), "dns-name-not-found/service-missing", "Did you mean server?");
+    check(None, stopped("payments.shop", "payments.shop.svc.cluster.local"), &alias, "points to pay.example.");
+    check(None, event("payments.shop.svc.cluster.local", NoAddress, DNS), &alias, "points to pay.example.");
 
     let after_denial = |name, result| LookupEvent { has_denial: true, ..event(name, result, DNS) };
     check(None, after_denial("sevrer", ServerFailure), "dns-name-not-found/service-missing", "Did you mean server?");

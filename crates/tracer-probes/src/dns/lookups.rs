@@ -13,6 +13,7 @@ use tracer_istio::net::Ktime;
 
 use super::name::{common_stem, is_in_cluster, is_next_in_cluster};
 use super::search::{NameSearch, NameTry, SearchLink, is_expansion};
+use super::shortcuts::SearchShortcuts;
 
 /// The number of failing names that one client has events for. Its further names share their events.
 const MAX_FAILED_NAMES: usize = 16;
@@ -30,6 +31,10 @@ const CLIENT_LIFETIME: Duration = Duration::from_hours(1);
 
 /// The probes' knowledge of names.
 pub(super) trait NameTable {
+    /// Returns whether the probes have evicted this first label since a miss, and so may have kept a success to themselves.
+    fn has_lost_label(&self, label: NameKey, since: Ktime) -> bool;
+    /// Returns whether the probes may have evicted the state of an answer that came after this time.
+    fn may_have_lost_answer(&self, name: NameKey, since: Ktime) -> bool;
     fn state(&self, name: NameKey) -> NameState;
     fn is_harmless(&self, name: NameKey) -> bool;
     /// Keeps further NXDOMAINs for this name in the kernel.
@@ -45,6 +50,7 @@ pub(super) struct LookupTracker {
 struct ClientLookups {
     searches: Vec<NameSearch>,
     failed: Vec<FailedName>,
+    shortcuts: SearchShortcuts,
     ipv6_names: VecDeque<(NameKey, String)>,
     /// Whether a search has used one of the kubelet's domains.
     knows_domains: bool,
@@ -67,7 +73,12 @@ struct FailedName {
 impl LookupTracker {
     pub(super) fn add(&mut self, next: NameTry, table: &mut impl NameTable) {
         let client = self.client(next.key.client, next.ended);
-        if next.result == LookupResult::Resolved { client.add_success(&next, table) } else { client.add_miss(next) }
+        let of_alias = client.follow_alias(&next);
+        if next.result == LookupResult::Resolved {
+            of_alias.iter().chain([&next]).for_each(|found| client.add_success(found, table));
+        } else {
+            client.add_miss(of_alias.filter(|_| !client.has_search_for(&next)).unwrap_or(next));
+        }
     }
 
     /// Notes questions and answers that the probes could not report.
@@ -106,6 +117,20 @@ impl LookupTracker {
 }
 
 impl ClientLookups {
+    fn has_search_for(&self, next: &NameTry) -> bool {
+        self.searches.iter().any(|search| search.link(next, self.knows_domains).is_some())
+    }
+
+    /// Returns the try under the name of its alias, if it asks for the target of a CNAME.
+    fn follow_alias(&mut self, next: &NameTry) -> Option<NameTry> {
+        if let Some(search) = self.searches.iter().find(|search| search.has_target(next))
+            && !self.has_search_for(next)
+        {
+            self.shortcuts.add_alias(&search.current.last, next.key);
+        }
+        self.shortcuts.to_alias(next)
+    }
+
     fn add_miss(&mut self, next: NameTry) {
         self.knows_domains |= is_in_cluster(&next.name);
         let knows_domains = self.knows_domains;
@@ -128,8 +153,19 @@ impl ClientLookups {
     /// Ends all searches that lead to this name, because the probes report only one of several equal successes.
     fn add_success(&mut self, found: &NameTry, table: &mut impl NameTable) {
         for mut search in std::mem::take(&mut self.searches) {
-            if search.link(found, self.knows_domains).is_some() {
-                search.harmless_names(&found.name).for_each(|name| table.mark_harmless(name));
+            let last = &search.current.last;
+            if search.link(found, self.knows_domains).is_some()
+                || last.label == found.label
+                    && search.can_go_on_at(found.asked)
+                    && self.shortcuts.has_detour(last, found)
+            {
+                let stem = common_stem(search.name(), &found.name);
+                for missed in search.detours(stem).filter(|missed| missed.key != found.key) {
+                    self.shortcuts.add_detour(missed, found, stem);
+                    if missed.result == LookupResult::NoSuchName {
+                        table.mark_harmless(missed.key);
+                    }
+                }
             } else if search.steps().any(|step| step.last.key == found.key && step.last.ended <= found.asked) {
                 // The name has begun to work, so its failure must be known before its recovery.
                 self.report(&mut search, table);
@@ -147,7 +183,14 @@ impl ClientLookups {
         };
         for FailedName { event, .. } in self.failed.extract_if(.., is_recovered) {
             let lookup = Lookup { result: LookupResult::Resolved, ..event.lookup };
-            self.events.push(LookupEvent { at: found.ended, since: found.ended, lookup, count: 1, ..event });
+            self.events.push(LookupEvent {
+                at: found.ended,
+                since: found.ended,
+                lookup,
+                count: 1,
+                stopped_at: None,
+                ..event
+            });
         }
         if found.is_ipv6 && self.ipv6_names.iter().all(|(key, _)| *key != found.key) {
             self.ipv6_names.truncate(MAX_IPV6_NAMES - 1);
@@ -157,7 +200,7 @@ impl ClientLookups {
 
     fn add_unread(&mut self, socket: Socket, count: u64, at: Ktime) {
         let lookup = Lookup { name: "".into(), result: LookupResult::Unread, other_names: false, is_tcp: false };
-        self.add_event(LookupEvent { at, since: at, socket, lookup, count, has_denial: false });
+        self.add_event(LookupEvent { at, since: at, socket, lookup, count, has_denial: false, stopped_at: None });
     }
 
     /// Reports the failure of a search, unless the probes' maps show that it has not failed.
@@ -167,7 +210,14 @@ impl ClientLookups {
         }
         search.is_reported = true;
         let deciding = &search.deciding_step().last;
-        let (name, at) = (tracer_text::object_name(search.name()), search.current.last.ended);
+        let at = search.current.last.ended;
+        if self.is_in_doubt(search, table) {
+            return self.add_unread(deciding.socket, 1, at);
+        }
+        let is_empty = deciding.result == LookupResult::NoAddress;
+        let stem = self.shortcuts.find_stem(deciding).filter(|_| is_empty).unwrap_or(search.name());
+        let has_stopped = is_empty && search.names().all(|name| name != stem);
+        let name = tracer_text::object_name(stem);
         let known = self.failed.iter().position(|failed| failed.event.lookup.name == name);
         let is_old = |failed: &FailedName| at.since(failed.event.at) > FAILED_NAME_LIFETIME;
         let replaced =
@@ -183,12 +233,23 @@ impl ClientLookups {
             lookup: Lookup { name, result: deciding.result, other_names, is_tcp: deciding.is_tcp },
             count: 1,
             has_denial: search.steps().any(|step| step.last.result.is_denial()),
+            stopped_at: has_stopped.then(|| tracer_text::object_name(&deciding.name)),
         };
         if !other_names {
             let tried = search.steps().map(|step| step.last.key).collect();
             self.failed.push(FailedName { event: event.clone(), tried, is_cut_short: !deciding.result.is_denial() });
         }
         self.add_event(event);
+    }
+
+    /// Returns whether an eviction from the probes' maps may hide the success of a search.
+    fn is_in_doubt(&self, search: &NameSearch, table: &impl NameTable) -> bool {
+        let (last, deciding) = (&search.current.last, &search.deciding_step().last);
+        let mut labels = (!last.is_of_target).then_some(last.label).into_iter().chain(last.target_label);
+        let mut ipv6_names = self.ipv6_names.iter().filter(|(_, name)| is_expansion(name, search.name()));
+        !search.is_final() && labels.any(|hash| table.has_lost_label(NameKey { hash, ..last.key }, last.ended))
+            || deciding.result == LookupResult::NoAnswer && table.may_have_lost_answer(deciding.key, deciding.asked)
+            || ipv6_names.any(|(key, _)| table.may_have_lost_answer(*key, search.first().first_asked))
     }
 
     fn is_excused(&self, search: &NameSearch, table: &impl NameTable) -> bool {
@@ -202,7 +263,7 @@ impl ClientLookups {
         let is_answered = || Ktime(table.state(deciding.key).answered_at) > deciding.asked;
         let is_harmless = |one: &NameTry| one.result == LookupResult::NoSuchName && table.is_harmless(one.key);
         deciding.result == LookupResult::NoAnswer && is_answered()
-            || !search.is_complete() && self.lost_success.is_some_and(|lost| lost >= began)
+            || !search.is_final() && self.lost_success.is_some_and(|lost| lost >= began)
             || search.steps().all(|step| is_harmless(&step.last))
             || self.ipv6_names.iter().any(works_by_ipv6)
     }
@@ -211,7 +272,9 @@ impl ClientLookups {
         let is_same = |known: &&mut LookupEvent| {
             let (one, other) = (&known.lookup, &event.lookup);
             (one.result, one.other_names, known.has_denial) == (other.result, other.other_names, event.has_denial)
-                && (one.other_names || one.name == other.name && known.socket.owner == event.socket.owner)
+                && (one.other_names
+                    || (&one.name, &known.stopped_at) == (&other.name, &event.stopped_at)
+                        && known.socket.owner == event.socket.owner)
         };
         match self.events.iter_mut().find(is_same) {
             Some(known) => {

@@ -34,6 +34,10 @@ pub(super) struct NameTry {
     pub key: NameKey,
     /// The hash of the name's first label.
     pub label: u64,
+    /// The same of the target, if the answer has a CNAME and no address.
+    pub target_label: Option<u64>,
+    /// Whether the resolver has asked for the target of this name's CNAME in its place.
+    pub is_of_target: bool,
     pub id: u16,
     pub result: LookupResult,
     pub asked: Ktime,
@@ -79,6 +83,7 @@ impl SearchStep {
         let pause = next.asked.since(last.ended);
         match last.result {
             LookupResult::NoSuchName => false,
+            LookupResult::NoAddress if next.is_of_target && last.target_label.is_some() => true,
             // The other family of the same look-up has an address.
             LookupResult::NoAddress => next.result == LookupResult::Resolved && next.is_ipv6 != last.is_ipv6,
             _ if next.id == last.id => true,
@@ -130,6 +135,25 @@ impl NameSearch {
         !name.contains('.') || !self.earlier.is_empty() && self.name() == name
     }
 
+    /// Returns whether the search has failed whatever follows.
+    pub(super) fn is_final(&self) -> bool {
+        self.is_complete() && self.current.last.result == LookupResult::NoSuchName
+    }
+
+    pub(super) fn can_go_on_at(&self, asked: Ktime) -> bool {
+        !self.is_final() && asked <= self.current.next_by()
+    }
+
+    /// Returns whether `next` asks for the target of the CNAME that this search has just got. Netty does so, with the
+    /// same socket.
+    pub(super) fn has_target(&self, next: &NameTry) -> bool {
+        let last = &self.current.last;
+        last.target_label == Some(next.label)
+            && last.socket.local == next.socket.local
+            && last.key != next.key
+            && (last.asked..=self.current.next_by()).contains(&next.asked)
+    }
+
     /// Returns how `next` continues this search. `knows_domains` means that the client uses the kubelet's search path.
     pub(super) fn link(&self, next: &NameTry, knows_domains: bool) -> Option<SearchLink> {
         let Self { earlier, current, .. } = self;
@@ -163,8 +187,7 @@ impl NameSearch {
 
     /// Returns the time from which no further try can belong to the search.
     pub(super) fn ends_at(&self) -> Ktime {
-        let is_final = self.is_complete() && self.current.last.result == LookupResult::NoSuchName;
-        if is_final {
+        if self.is_final() {
             self.current.last.ended
         } else {
             (self.current.next_by() + SLOW_ANSWER).max(self.current.settles_at())
@@ -184,13 +207,11 @@ impl NameSearch {
         error.filter(|_| !self.is_complete()).unwrap_or(&self.current)
     }
 
-    /// Returns the names that will miss again on the way to `found`, and that no application asks for by themselves.
-    pub(super) fn harmless_names(&self, found: &str) -> impl Iterator<Item = NameKey> {
-        let (stem, is_sure) = (common_stem(self.name(), found).len(), self.names().any(is_in_cluster));
+    /// Returns the tries that will miss again in a search for `stem`, and that no application asks for by themselves.
+    pub(super) fn detours(&self, stem: &str) -> impl Iterator<Item = &NameTry> {
+        let is_sure = self.names().any(is_in_cluster);
         let tries = self.steps().map(|step| &step.last);
-        let misses =
-            tries.filter(move |one| is_sure && one.result == LookupResult::NoSuchName && one.name.len() > stem);
-        misses.map(|one| one.key)
+        tries.filter(move |one| is_sure && one.result.is_denial() && one.name.len() > stem.len())
     }
 }
 

@@ -1,5 +1,8 @@
 //! DNS questions and answers. Each test writes the messages of both sides, on the loopback interface of its namespace.
 
+mod aliases;
+mod full_tables;
+
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
@@ -300,8 +303,9 @@ async fn reads_nothing_outside_the_scope_or_if_it_is_off() {
 
 #[tokio::test]
 async fn follows_a_question_that_the_node_translates() {
-    // The second client has an address of the node, which NAT replaces by one of the pods' range.
-    for (local, is_connected) in [("127.9.0.13:0", true), ("127.9.2.13:0", false)] {
+    // The second client has an address of the node, which NAT replaces by one of the pods' range. The third has a traced
+    // one, as with `--scope all`.
+    for (local, is_connected) in [("127.9.0.13:0", true), ("127.9.2.13:0", false), ("127.9.0.13:0", false)] {
         let mut pod = DnsPod::new("127.9.0.13");
         let mut trace = pod.trace();
         pod.namespace.run(|| {
@@ -316,5 +320,28 @@ async fn follows_a_question_that_the_node_translates() {
         pod.ask("b.example", A, NXDOMAIN);
         pod.send(&question(1, "c.example", A));
         assert_eq!(describe(&take_events(&mut trace)), ["1 nxdomain b.example", "1 no-answer c.example"], "{local}");
+    }
+}
+
+#[tokio::test]
+async fn a_translated_question_takes_no_answer_from_a_stranger() {
+    for (tool, [own, service, other]) in [
+        ("iptables", ["10.9.14.1", "10.9.14.2", "10.9.14.3"]),
+        ("ip6tables", ["fd09:14::1", "fd09:14::2", "fd09:14::3"]),
+    ] {
+        let namespace = Namespace::new();
+        namespace.run(move || {
+            sh(&format!("for ip in {own} {service} {other}; do ip address add $ip dev lo nodad 2>/dev/null; done"));
+            sh(&format!("{tool} -t nat -A OUTPUT -p udp -d {service} -j DNAT --to-destination {own}"));
+        });
+        let at = |ip: &str, port| SocketAddr::new(ip.parse().unwrap(), port);
+        let [client, server, stranger] = [at(own, 0), at(own, 53), at(other, 53)].map(|local| bind(&namespace, local));
+        let mut pod = DnsPod { namespace, client, server, called: at(own, 53) };
+        let mut trace = pod.trace();
+        pod.called = at(service, 53);
+        pod.ask("a.example", A, FOUND);
+        let asked = question(1, "b.example", A);
+        pod.reply(&stranger, &answer(&asked, FOUND), pod.send(&asked));
+        assert_eq!(describe(&take_events(&mut trace)), ["1 no-answer b.example"], "{tool}");
     }
 }

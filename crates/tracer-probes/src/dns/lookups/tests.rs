@@ -15,6 +15,14 @@ struct FakeTable {
 }
 
 impl NameTable for FakeTable {
+    fn has_lost_label(&self, _: NameKey, _: Ktime) -> bool {
+        false
+    }
+
+    fn may_have_lost_answer(&self, _: NameKey, _: Ktime) -> bool {
+        false
+    }
+
     fn state(&self, name: NameKey) -> NameState {
         self.states.get(&name.hash).copied().unwrap_or_default()
     }
@@ -36,6 +44,7 @@ struct Resolver {
     millis: u64,
     id: u16,
     is_ipv6: bool,
+    target_label: Option<u64>,
     /// The time of all questions. The probes keep that of the first, if a socket repeats a question.
     first_asked: Option<Ktime>,
 }
@@ -72,7 +81,20 @@ impl Resolver {
         let ended = self.wait(u64::from(result != NoAnswer)).now();
         let (key, label) = (NameKey { client: self.client, hash: hash(name) }, hash(name.split('.').next().unwrap()));
         let (name, id, socket, is_ipv6) = (name.to_owned(), self.id, socket(), self.is_ipv6);
-        let next = NameTry { name, key, label, id, result, asked, ended, socket, is_tcp: false, is_ipv6 };
+        let next = NameTry {
+            name,
+            key,
+            label,
+            target_label: self.target_label.take(),
+            is_of_target: false,
+            id,
+            result,
+            asked,
+            ended,
+            socket,
+            is_tcp: false,
+            is_ipv6,
+        };
         self.tracker.add(next, &mut self.table);
         self
     }
@@ -85,13 +107,20 @@ impl Resolver {
         self
     }
 
+    /// Gets only a CNAME, whose target has this first label.
+    fn ask_alias(&mut self, name: &str, label: &str) -> &mut Self {
+        self.target_label = Some(hash(label));
+        self.ask(name, NoAddress)
+    }
+
     fn fail(&mut self, name: &str) -> &mut Self {
         self.search(name).ask(name, NoSuchName)
     }
 
     fn events(&mut self) -> Vec<String> {
-        let describe = |LookupEvent { lookup, count, .. }| {
-            format!("{count} {} {}", lookup.result.code(), if lookup.other_names { "*" } else { &lookup.name })
+        let describe = |LookupEvent { lookup, count, stopped_at, .. }| {
+            let end = stopped_at.map(|name| format!(" at {name}")).unwrap_or_default();
+            format!("{count} {} {}{end}", lookup.result.code(), if lookup.other_names { "*" } else { &lookup.name })
         };
         self.tracker.conclude(self.now(), &self.table).into_iter().map(describe).collect()
     }
@@ -266,4 +295,73 @@ fn a_search_whose_success_may_be_lost_is_no_failure() {
     let now = resolver.search("example.com").fail("sevrer").wait(1).now();
     resolver.tracker.add_unread(0, socket(), 5, true, now);
     assert_eq!(resolver.end(), ["1 nxdomain sevrer", "5 unread "]);
+}
+
+#[test]
+fn names_where_musl_has_stopped() {
+    let (name, empty) = ("api.example", "api.example.corp");
+    let stopped = ["1 no-address api.example at api.example.corp"];
+    let mut resolver = Resolver::default();
+    assert_eq!(resolver.search(name).ask(empty, NoAddress).end(), stopped);
+    assert_eq!(resolver.search(name).ask(empty, NoAddress).ask(name, NoAddress).end(), ["1 no-address api.example"]);
+    assert_eq!(resolver.ask(name, NoSuchName).search(name).ask(empty, NoAddress).end(), ["1 no-address api.example"]);
+    assert_eq!(resolver.search(name).ask(empty, NoSuchName).ask(name, Resolved).end(), ["1 resolved api.example"]);
+    // The misses in the cluster's domains stay in the kernel from now on.
+    assert_eq!(resolver.ask(empty, NoAddress).ask(name, Resolved).end(), NONE);
+    assert_eq!(resolver.ask(empty, NoAddress).end(), stopped);
+}
+
+#[test]
+fn a_search_of_which_only_one_miss_leaves_the_kernel_is_no_failure() {
+    let mut resolver = Resolver::default();
+    assert_eq!(resolver.search("vault").ask("vault.a", NoAddress).ask("vault.b", Resolved).end(), NONE);
+    assert_eq!(resolver.ask("vault.a", NoAddress).ask("vault.b", Resolved).end(), NONE);
+    let evicted = resolver.table.harmless.remove(0);
+    assert_eq!(resolver.ask("vault.shop.svc.cluster.local", NoSuchName).ask("vault.b", Resolved).end(), NONE);
+    assert!(resolver.table.harmless.contains(&evicted));
+    assert_eq!(resolver.ask("vault.a", NoAddress).ask("vault.c", Resolved).end(), ["1 no-address vault at vault.a"]);
+}
+
+#[test]
+fn the_target_of_a_cname_counts_for_its_alias() {
+    let alias = "db.shop.svc.cluster.local";
+    for (label, target) in [("gone", "gone.example"), ("db", "db.example")] {
+        let mut netty = Resolver::default();
+        netty.ask_alias(alias, label);
+        // The second look-up has the CNAME in its cache.
+        for name in [target, "db.svc.cluster.local", "db.cluster.local", "db"].repeat(2) {
+            netty.ask(name, NoSuchName);
+        }
+        assert_eq!(netty.end(), ["2 nxdomain db"]);
+        assert_eq!(netty.ask_alias(alias, label).ask(target, Resolved).end(), ["1 resolved db"]);
+        let own = [format!("1 nxdomain {target}")];
+        assert_eq!(netty.fail(target).end(), own);
+        assert_eq!(netty.wait(120_000).ask(target, NoSuchName).end(), own);
+    }
+}
+
+#[test]
+fn searches_beyond_the_limit_are_counted_as_unread() {
+    let mut resolver = Resolver::default();
+    for _ in 0..MAX_SEARCHES + 3 {
+        resolver.ask("db", NoSuchName);
+    }
+    assert_eq!(resolver.end(), [format!("{MAX_SEARCHES} nxdomain db"), "3 unread ".into()]);
+}
+
+#[test]
+fn forgets_idle_clients_and_names_that_no_longer_fail() {
+    let mut resolver = Resolver::default();
+    for client in 0..MAX_CLIENTS as u64 + 10 {
+        resolver.client = client;
+        resolver.ask("db", Resolved);
+    }
+    assert!(resolver.tracker.clients.keys().copied().eq(10..=resolver.client));
+    for number in 0..MAX_FAILED_NAMES {
+        resolver.fail(&format!("old{number}")).events();
+    }
+    assert_eq!(resolver.fail("new").events(), ["1 nxdomain *"]);
+    assert_eq!(resolver.wait(121_000).fail("new").events(), ["1 nxdomain new"]);
+    assert_eq!(resolver.wait(3_600_000).events(), NONE);
+    assert!(resolver.tracker.clients.is_empty());
 }

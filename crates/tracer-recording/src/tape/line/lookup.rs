@@ -29,6 +29,8 @@ pub(in crate::tape) struct LookupLine {
     tcp: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     denial: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stopped_at: Option<Name>,
 }
 
 struct ResultCode(LookupResult);
@@ -48,7 +50,7 @@ impl<'de> Deserialize<'de> for ResultCode {
 }
 
 impl From<&LookupEvent> for LookupLine {
-    fn from(LookupEvent { at, since, socket, lookup, count, has_denial }: &LookupEvent) -> Self {
+    fn from(LookupEvent { at, since, socket, lookup, count, has_denial, stopped_at }: &LookupEvent) -> Self {
         let Socket { cookie: _, local, remote, owner } = *socket;
         let SocketOwner { netns, uid, mark, cgroup, has_proxy_group, .. } = owner;
         let Lookup { name, result, other_names, is_tcp } = lookup.clone();
@@ -68,6 +70,7 @@ impl From<&LookupEvent> for LookupLine {
             other_names,
             tcp: is_tcp,
             denial: *has_denial,
+            stopped_at: stopped_at.clone(),
         }
     }
 }
@@ -90,6 +93,7 @@ impl From<LookupLine> for LookupEvent {
             other_names,
             tcp,
             denial,
+            stopped_at,
         } = line;
         let (netns, cgroup) = (NetNs(netns), CgroupId(cgroup));
         let owner = SocketOwner { netns, uid, mark, cgroup, has_proxy_group: proxy_group, ..SocketOwner::default() };
@@ -101,6 +105,7 @@ impl From<LookupLine> for LookupEvent {
             lookup: Lookup { name: tracer_text::object_name(&name), result: result.0, other_names, is_tcp: tcp },
             count,
             has_denial: denial,
+            stopped_at: stopped_at.map(|name| tracer_text::object_name(&name)),
         }
     }
 }

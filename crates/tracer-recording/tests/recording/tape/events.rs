@@ -35,7 +35,15 @@ pub(crate) fn drops() -> impl Iterator<Item = KernelEvent> {
         let socket =
             Socket { cookie: Cookie(0), local: Endpoint::new([10, 244, 0, 2].into(), 4000), remote: server, owner };
         let lookup = Lookup { name: "sevrer".into(), result, other_names: flag, is_tcp: !flag };
-        KernelEvent::Lookup(LookupEvent { at: Ktime(9), since: Ktime(8), socket, lookup, count: 2, has_denial: flag })
+        KernelEvent::Lookup(LookupEvent {
+            at: Ktime(9),
+            since: Ktime(8),
+            socket,
+            lookup,
+            count: 2,
+            has_denial: flag,
+            stopped_at: flag.then(|| "sevrer.corp".into()),
+        })
     });
     let shed = [0, 1].map(|n| {
         let counts = ShedCounts {
