@@ -34,6 +34,8 @@ const SCAN_BURST: Duration = Duration::from_secs(4);
 /// The pause after a scan lasts at least this many times as long as the scan itself. So scans take at most a twentieth
 /// of a core, even with many directories and frequent changes.
 const SCAN_PAUSE_FACTOR: u32 = 20;
+/// A scan also lasts long if the daemon gets no CPU meanwhile. New pods must not stay unknown for twenty times as long.
+const MAX_SCAN_PAUSE: Duration = Duration::from_secs(20);
 /// Maximum depth of a scan. A container's cgroup is usually four levels deep:
 /// `kubepods.slice/kubepods-burstable.slice/...-pod<uid>.slice/<container>`. The path is longer if the node itself runs
 /// in a container.
@@ -65,7 +67,7 @@ impl CgroupOwners {
         }
         let started = clock::ktime();
         let found = scan(root);
-        self.next_scan = self.next_scan.max(at) + SCAN_INTERVAL.max(SCAN_PAUSE_FACTOR * clock::ktime().since(started));
+        self.next_scan = self.next_scan.max(at) + find_pause(clock::ktime().since(started));
         if self.known.len() >= MAX_KNOWN {
             self.known.clear();
         }
@@ -86,6 +88,10 @@ impl CgroupOwners {
         }
         events.splice(0..0, owners);
     }
+}
+
+fn find_pause(scan: Duration) -> Duration {
+    (SCAN_PAUSE_FACTOR * scan).clamp(SCAN_INTERVAL, MAX_SCAN_PAUSE)
 }
 
 fn cgroups_of(events: &[KernelEvent]) -> impl Iterator<Item = CgroupId> {
@@ -259,6 +265,24 @@ mod tests {
             cgroups.add_owner_events(&mut events);
             assert_eq!(events.len(), expected, "at {at}");
         }
+    }
+
+    #[test]
+    fn a_frozen_scan_does_not_stop_the_next_ones_for_long() {
+        let pauses = [1, 100, 600_000].map(|millis| find_pause(Duration::from_millis(millis)));
+        assert_eq!(pauses, [SCAN_INTERVAL, Duration::from_secs(2), MAX_SCAN_PAUSE]);
+    }
+
+    #[test]
+    fn a_full_cache_forgets_the_removed_cgroups_and_finds_a_new_pod() {
+        let root = tempfile::tempdir().expect("a folder");
+        let pod = root.path().join(format!("pod{UID}"));
+        fs::create_dir(&pod).expect("a folder");
+        let id = CgroupId(fs::metadata(&pod).expect("a folder").ino());
+        let mut cgroups = CgroupOwners::new(Some(root.path().to_owned()));
+        cgroups.known.extend((1..=MAX_KNOWN as u64).map(|number| (CgroupId(id.0 ^ number), None)));
+        cgroups.add_owner_events(&mut vec![event(id, 1)]);
+        assert_eq!(cgroups.known, HashMap::from([(id, Some(UID.into()))]));
     }
 
     const HYBRID: &str = "\

@@ -123,6 +123,7 @@ mod tests {
         assert_eq!(check(1000, 5), None, "a full table without a drop");
         assert_eq!(check(500, 6), None, "a drop with room in the table");
         assert_eq!(check(990, 7), Some(1000));
+        assert_eq!([u32::MAX, 0].map(|drops| check(990, drops)), [Some(1000); 2], "the counter wraps");
         fs::write(&table_size, "0\n").expect("a file");
         assert_eq!(check(990, 8), None, "a table without a limit");
     }

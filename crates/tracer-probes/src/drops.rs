@@ -11,6 +11,7 @@ use tracer_engine::socket::DropCount;
 use tracer_istio::net::{Ktime, Name};
 
 use super::btf::KernelTypes;
+use super::lru::{DROP_PAIRS, size_lru_map};
 use super::scope::parse_address;
 
 /// `DropKey` as the key of an aya map.
@@ -76,7 +77,9 @@ impl DropCounter {
         let totals = self.read_totals()?;
         let mut found = [0; drop_reason::SLOTS as usize];
         let mut pairs = StdHashMap::with_capacity(self.pairs.len());
-        for entry in &self.maps.pairs {
+        // A flood of new pairs can restart the iteration again and again.
+        let (mut entries, limit) = (self.maps.pairs.iter(), 4 * size_lru_map(DROP_PAIRS) as usize);
+        for entry in entries.by_ref().take(limit) {
             // Skip an entry that was evicted during this loop. The totals still include its drops.
             let Ok((key, count)) = entry else { continue };
             // If an entry is evicted while it is read, the kernel restarts the iteration at the first entry. So some
@@ -91,6 +94,14 @@ impl DropCounter {
                 found[drop_reason::slot(reason) as usize] += count - previous;
                 let between = Some((parse_address(source), parse_address(destination)));
                 counts.push(DropCount { at, reason: names.name(reason), between, count: count - previous });
+            }
+        }
+        if entries.next().is_some() {
+            // The pairs that were not reached must not count from 0 again.
+            for (key, count) in &self.pairs {
+                if !pairs.contains_key(key) && self.maps.pairs.get(key, 0).is_ok() {
+                    pairs.insert(*key, *count);
+                }
             }
         }
         self.pairs = pairs;

@@ -6,9 +6,11 @@ use std::sync::LazyLock;
 /// do so whatever the map's size, and evict fresh entries for it.
 const RESERVED_PER_CPU: u32 = 128;
 
+pub(crate) const DROP_PAIRS: u32 = 8192;
+
 /// The LRU maps besides those of DNS, with their sizes on a small node.
 pub(crate) const MAPS: [(&str, u32); 4] =
-    [("OVERFLOW_BY_NS", 4096), ("NAMESPACES", 4096), ("DROPS", 8192), ("ALLOWANCES", 1024)];
+    [("OVERFLOW_BY_NS", 4096), ("NAMESPACES", 4096), ("DROPS", DROP_PAIRS), ("ALLOWANCES", 1024)];
 
 /// Returns the size with which an LRU map keeps at least half of these entries on this node.
 pub(crate) fn size_lru_map(entries: u32) -> u32 {

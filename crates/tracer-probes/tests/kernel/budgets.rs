@@ -4,11 +4,13 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::time::Duration;
 
+use tracer_common::budget::{Budget, MAX_OWNERS};
 use tracer_engine::socket::{KernelEvent, ShedCounts, SocketChange, SocketEvent};
 use tracer_probes::ProbeConfig;
 use tracer_system::clock;
 
 use crate::harness::{Namespace, Trace, assert_conserved, sh};
+use crate::socket_map::open_hash_maps;
 
 const OK: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n";
 const UNAVAILABLE: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 0\r\n\r\n";
@@ -223,4 +225,27 @@ async fn closes_wait_in_the_kernel_while_the_ring_is_tight() {
     let has_true_time = trace.events[first_late..].iter().any(|event| event.at < closed_at);
     assert!(at_once < 400 && has_true_time, "{at_once}");
     assert_eq!((count(&trace.events, is_close), trace.probes.read_counts().expect("counts").lost()), (400, 0));
+}
+
+#[tokio::test]
+async fn a_container_without_room_for_a_budget_is_described_until_idle_budgets_expire() {
+    let ((busy, mut trace), first) = (with_budget(58), add_namespace(58));
+    call(&first, (58, 1), 1, OK);
+    let own_address = std::net::Ipv4Addr::new(10, 8, 58, 1).to_ipv6_mapped().octets();
+    for mut map in open_hash_maps::<[u64; 2], { size_of::<Budget>() }>("BUDGETS") {
+        if map
+            .iter()
+            .flatten()
+            .any(|(_, value)| value[std::mem::offset_of!(Budget, address)..].starts_with(&own_address))
+        {
+            assert!((0..MAX_OWNERS).any(|id| map.insert([id.into(), 0], [0; size_of::<Budget>()], 0).is_err()));
+        }
+    }
+    call(&busy, (58, 1), 200, UNAVAILABLE);
+    trace.drain();
+    assert_eq!((errors(&trace.events).len(), trace.markers.len()), (200, 0));
+    assert_eq!(trace.probes.take_shed_counts(clock::ktime() + Duration::from_mins(2)).expect("counts"), []);
+    call(&busy, (58, 1), 500, OK);
+    let (counted, _) = finish(&mut trace, &busy);
+    assert_eq!(counted.connects + count(&trace.events, is_connect), 700);
 }

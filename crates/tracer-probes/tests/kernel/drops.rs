@@ -11,7 +11,8 @@ use socket2::{SockRef, Socket, TcpKeepalive};
 use tracer_engine::socket::{ConnectError, DropCount, DroppedSegment, Segment, SocketChange};
 use tracer_istio::net::Ktime;
 
-use crate::harness::{Namespace, Trace, address, assert_since, black_hole, sh, tcp4};
+use crate::harness::{Namespace, Trace, address, assert_since, black_hole, isolated_trace, sh, tcp4};
+use crate::socket_map::open_hash_maps;
 
 const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
@@ -252,6 +253,24 @@ async fn counts_all_drops_but_limits_their_events() {
     assert!((100..by_netfilter).contains(&events), "{events} of {by_netfilter}");
     assert!(event_counts.rate_limited >= by_netfilter - events, "{event_counts:?}");
     assert_eq!(event_counts.lost(), 0, "rate-limited drops must not count as lost: {event_counts:?}");
+}
+
+/// Thousands of pairs would also fill the maps of other tests, so this test removes the entry itself.
+#[tokio::test]
+async fn counts_the_drops_of_an_evicted_pair_without_its_addresses() {
+    let (namespace, mut trace) = isolated_trace(59, 1000);
+    let target = Ipv4Addr::new(127, 8, 59, 1);
+    let refuse = |times| namespace.run(move || assert!((0..times).all(|_| TcpStream::connect((target, 9)).is_err())));
+    refuse(5);
+    assert_eq!(sum_of(&read_drop_counts(&mut trace), "NO_SOCKET"), 5);
+    refuse(3);
+    for mut map in open_hash_maps::<[u8; size_of::<tracer_common::DropKey>()], 8>("DROPS") {
+        let own = map.keys().flatten().find(|key| key.ends_with(&target.octets()));
+        own.iter().for_each(|key| map.remove(key).expect("a removed pair"));
+    }
+    refuse(2);
+    let counts: Vec<_> = read_drop_counts(&mut trace).iter().map(|one| (one.between.is_some(), one.count)).collect();
+    assert_eq!(counts, [(true, 2), (false, 3)]);
 }
 
 /// Starts a connect and does not wait for it.

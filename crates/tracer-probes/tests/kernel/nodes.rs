@@ -114,6 +114,31 @@ async fn reads_the_packets_of_the_node_only_where_it_has_called_a_pod() {
 }
 
 #[tokio::test]
+async fn reads_the_whole_node_once_it_has_too_many_callers() {
+    let node = TestCgroup::new("many-callers");
+    let [late, kubepods] = ["late", "kubepods"].map(|name| node.create_child(name));
+    let _pod = kubepods.create_child(&format!("pod{UID}"));
+    let callers: Vec<_> = (0..65).map(|number| node.create_child(&format!("caller{number}"))).collect();
+    let config = ProbeConfig {
+        cgroup2: Some(node.0.clone()),
+        node_cgroups: NodeCgroups::find(Some(&node.0), |uid| uid == UID),
+        scope: vec!["10.9.1.0/24".parse().expect("a range")],
+        ..ProbeConfig::default()
+    };
+    let namespace = routed_namespace();
+    let mut trace = Trace::with(&namespace, &config);
+    let _listener = namespace.run(|| TcpListener::bind("10.9.1.1:80").expect("a listener"));
+    for (cgroups, read) in [(&callers[..], 0), (std::slice::from_ref(&late), 1)] {
+        let call =
+            |own: &TestCgroup| format!("echo $$ > {}/cgroup.procs; echo hello >/dev/tcp/10.9.1.1/80", own.0.display());
+        let script = cgroups.iter().map(call).collect::<Vec<_>>().join("\n");
+        namespace.run(move || assert!(Command::new("bash").args(["-ec", &script]).status().expect("bash").success()));
+        trace.drain();
+        assert_eq!(trace.filter(|change| matches!(change, SocketChange::FirstBytes { .. })).len(), read);
+    }
+}
+
+#[tokio::test]
 async fn trap_26_reports_transparent_sockets_and_the_proxys_group() {
     let namespace = Namespace::new();
     let mut trace = Trace::of(&namespace);
