@@ -31,7 +31,7 @@ const TYPE_AAAA: u8 = 28;
 /// A length of a label from this value on begins a compression pointer.
 const POINTER: u8 = 0xc0;
 /// The number of labels and records of an answer that are searched for an address.
-const MAX_RECORD_STEPS: usize = 48;
+const MAX_RECORD_STEPS: usize = 32;
 
 /// The transport header of a UDP datagram or a TCP segment.
 #[derive(Clone, Copy)]
@@ -167,6 +167,8 @@ impl Message {
     }
 
     /// Returns `None` at the first address, and if the records go on beyond the packet or the limit.
+    ///
+    /// Masks keep the loop to one path. With branches, the verifier of Linux 6.1 exceeds its limit.
     #[inline(always)]
     fn find_last_target(&self, ctx: &SkBuffContext) -> Option<u32> {
         let (mut at, mut left, mut target) = (self.name_offset + self.name_length + 4, self.records, 0);
@@ -174,22 +176,20 @@ impl Message {
             if left == 0 {
                 return (target != 0).then_some(target);
             }
-            let length: u8 = ctx.load(at as usize).ok()?;
-            if (1..POINTER).contains(&length) {
-                at += 1 + u32::from(length);
-                continue;
-            }
-            at += 1 + u32::from(length >> 7);
+            let length = u32::from(ctx.load::<u8>(at as usize).ok()?);
+            // All bits are set at the end of a name: a zero or a pointer.
+            let at_end = hide(((length + 63) >> 6 & !(length >> 7) & 1).wrapping_sub(1));
+            at += 1 + (length >> 7);
             // The type, the class, the TTL and the length of the data.
-            let head: [u8; 10] = ctx.load(at as usize).ok()?;
-            at += 10;
-            match head {
-                [0, TYPE_A | TYPE_AAAA, ..] => return None,
-                [0, TYPE_CNAME, ..] => target = at,
-                _ => {}
+            let head: [u16; 5] = ctx.load(at as usize).ok()?;
+            let kind = u32::from(u16::from_be(head[0])) & at_end;
+            let at_alias = hide((hide((kind ^ u32::from(TYPE_CNAME)).wrapping_sub(1)) >> 31).wrapping_neg());
+            target = (at + 10) & at_alias | target & !at_alias;
+            at += (10 + u32::from(u16::from_be(head[4]))) & at_end | length & !at_end;
+            left = left.wrapping_add(at_end as u16);
+            if kind == u32::from(TYPE_A) || kind == u32::from(TYPE_AAAA) {
+                return None;
             }
-            at += u32::from(u16::from_be_bytes([head[8], head[9]]));
-            left -= 1;
         }
         None
     }
@@ -208,6 +208,13 @@ impl Message {
     pub fn has_longer_name_than(&self, bytes: usize) -> bool {
         self.name_length as usize > bytes
     }
+}
+
+/// Hides a value from LLVM, which would turn a mask into a branch.
+#[inline(always)]
+fn hide(value: u32) -> u32 {
+    // SAFETY: a local variable.
+    unsafe { (&raw const value).read_volatile() }
 }
 
 /// Returns the hashes of a name and of its first label, and the name's length with the final zero. Without
