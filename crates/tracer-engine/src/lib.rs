@@ -425,6 +425,7 @@ impl Engine {
         }
         if at.since(self.expired) >= OWNER_LIFETIME / 10 {
             self.expired = at;
+            self.missing_facts.expire(at.before(OWNER_LIFETIME));
             self.index.expire(Ktime(at.0.saturating_sub(OWNER_LIFETIME.as_nanos() as u64)));
         }
         self.classifier.refresh(&self.index, at);

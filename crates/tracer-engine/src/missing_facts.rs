@@ -44,6 +44,11 @@ impl MissingFacts {
         std::mem::take(&mut self.deferred)
     }
 
+    /// Removes the requests that were last made before this time.
+    pub(crate) fn expire(&mut self, before: Ktime) {
+        self.requested.retain(|_, fact| fact.requested_at >= before);
+    }
+
     /// Adds missing facts. Returns the facts to request now: all that were not requested within `REQUEST_INTERVAL`.
     pub(crate) fn add(&mut self, missing: &BTreeSet<FactRequest>, now: Ktime) -> Vec<FactRequest> {
         if self.requested.len() > MAX_REQUESTS {

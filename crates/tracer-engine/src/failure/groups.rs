@@ -31,6 +31,15 @@ pub(crate) struct Group {
     pub(super) others: u64,
 }
 
+/// The signs that share their room. A sign without room joins another group, and gets its judgement. Healthy traffic
+/// causes gaps and doubtful signs, so a failure must never join these.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum SignKind {
+    Gap,
+    Doubtful,
+    Failure,
+}
+
 /// A group's due time, and a serial number.
 type GroupId = (Ktime, u64);
 
@@ -39,8 +48,10 @@ pub(super) struct GroupTable {
     groups: BTreeMap<GroupId, Group>,
     /// The groups that still collect.
     collecting: HashMap<GroupKey, GroupId>,
-    /// The number of collecting groups in each network namespace, and the newest of them.
-    by_netns: FxHashMap<NetNs, (usize, GroupId)>,
+    /// The number of collecting groups of each network namespace and kind, and the newest of them.
+    by_netns: FxHashMap<(NetNs, SignKind), (usize, GroupId)>,
+    /// The number of groups of each `SignKind`.
+    sizes: [usize; 3],
     /// The sockets whose stall is in a group, with the start of the stall and the latest news of it.
     hanging: FxHashMap<Cookie, (Ktime, Stall)>,
     /// The groups whose first failure is a stall, by the socket of that failure.
@@ -51,15 +62,27 @@ pub(super) struct GroupTable {
 const WINDOW: Duration = Duration::from_secs(1);
 /// The largest number of groups that one network namespace can begin in a second. Other pods keep their own share.
 const MAX_GROUPS_PER_NETNS: usize = 64;
+/// The same for gaps. One scan of the probes reports all long waits at once, and each pair needs its own record.
+const MAX_GAPS_PER_NETNS: usize = 1024;
 /// A gateway has any number of clients and hosts. Beyond its share, it can begin groups that leave out the client, and
 /// then groups that also leave out the host, up to these totals.
 const MAX_GROUPS_WITHOUT_CLIENT: usize = 96;
 const MAX_GROUPS_WITHOUT_HOST: usize = 128;
-/// While the table has this many groups, a network namespace can begin only `FEW_GROUPS` in a second.
+/// While the table has this many groups of a kind, a network namespace can begin only `FEW_GROUPS` in a second.
 const MANY_GROUPS: usize = 8192;
 const FEW_GROUPS: usize = 4;
 const ANY_CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const MAX_HANGING: usize = 65_536;
+
+impl SignKind {
+    fn of(seen: &Sighting) -> Self {
+        match seen.sign {
+            Sign::Unknown(_) => Self::Gap,
+            _ if seen.is_doubtful() => Self::Doubtful,
+            _ => Self::Failure,
+        }
+    }
+}
 
 impl GroupKey {
     pub(super) fn of(seen: &Sighting) -> Self {
@@ -82,8 +105,9 @@ impl GroupTable {
         if let Some(stall) = seen.stall.filter(|_| self.hanging.len() < MAX_HANGING) {
             self.hanging.insert(seen.socket.cookie, (seen.at, stall));
         }
-        let netns = seen.socket.owner.netns;
-        let (begun, newest) = self.by_netns.get(&netns).copied().unwrap_or_default();
+        let kind = SignKind::of(&seen);
+        let share = (seen.socket.owner.netns, kind);
+        let (begun, newest) = self.by_netns.get(&share).copied().unwrap_or_default();
         let lacks_room = |seen: &Sighting, limit| begun >= limit && !self.collecting.contains_key(&GroupKey::of(seen));
         let (mut limit, mut has_host) = (MAX_GROUPS_PER_NETNS, true);
         if seen.is_at_gateway && lacks_room(&seen, limit) {
@@ -92,7 +116,10 @@ impl GroupTable {
                 (seen.host, has_host, limit) = (None, false, MAX_GROUPS_WITHOUT_HOST);
             }
         }
-        let limit = if self.groups.len() < MANY_GROUPS { limit } else { FEW_GROUPS };
+        if kind == SignKind::Gap {
+            limit = MAX_GAPS_PER_NETNS;
+        }
+        let limit = if self.sizes[kind as usize] < MANY_GROUPS { limit } else { FEW_GROUPS };
         let key = GroupKey::of(&seen);
         let own = self.collecting.get(&key).copied();
         let full = || (begun >= limit).then_some(newest);
@@ -109,7 +136,7 @@ impl GroupTable {
         }
         self.serial += 1;
         let id = (seen.noticed + WINDOW, self.serial);
-        let (count, newest) = self.by_netns.entry(netns).or_default();
+        let (count, newest) = self.by_netns.entry(share).or_default();
         (*count, *newest) = (*count + 1, id);
         self.collecting.insert(key, id);
         let (began, last) = (seen.noticed, seen.at);
@@ -120,6 +147,7 @@ impl GroupTable {
         if group.seen.stall.is_some() {
             self.stalled.insert((group.seen.socket.cookie, id));
         }
+        self.sizes[SignKind::of(&group.seen) as usize] += 1;
         self.groups.insert(id, group);
     }
 
@@ -167,12 +195,14 @@ impl GroupTable {
     pub(super) fn pop_due(&mut self, now: Ktime) -> Option<(Ktime, Group)> {
         let (id, mut group) = self.groups.first_entry().filter(|entry| entry.key().0 <= now)?.remove_entry();
         self.stalled.remove(&(group.seen.socket.cookie, id));
-        let (key, netns) = (GroupKey::of(&group.seen), group.seen.socket.owner.netns);
+        let (key, kind) = (GroupKey::of(&group.seen), SignKind::of(&group.seen));
+        let share = (group.seen.socket.owner.netns, kind);
+        self.sizes[kind as usize] -= 1;
         if self.collecting.get(&key) == Some(&id) {
             self.collecting.remove(&key);
-            match self.by_netns.get_mut(&netns) {
+            match self.by_netns.get_mut(&share) {
                 Some((count @ 2.., _)) => *count -= 1,
-                _ => drop(self.by_netns.remove(&netns)),
+                _ => drop(self.by_netns.remove(&share)),
             }
         }
         if let (Some(stall), Some((_, latest))) = (&mut group.seen.stall, self.hanging.get(&group.seen.socket.cookie)) {

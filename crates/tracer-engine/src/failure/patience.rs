@@ -43,6 +43,8 @@ const MAX_NAMESPACES: usize = 1024;
 const MAX_HISTORIES_PER_NETNS: usize = 1024;
 /// The limit for all network namespaces together. One of them can fill half of what the others leave.
 const MAX_HISTORIES: usize = 16_384;
+/// The room beyond these two limits for clients that give up. Long polls and gaps cannot take it.
+const RESERVE: usize = 256;
 const MAX_COUNTED: usize = 65_536;
 const MAX_GIVE_UPS: usize = 16;
 /// A client that leaves sooner has cancelled its request.
@@ -65,7 +67,8 @@ impl PatienceTable {
         let has_room = self.histories.len() < MAX_NAMESPACES || self.histories.contains_key(&netns);
         let own = has_room.then(|| self.histories.entry(netns).or_default())?;
         if !own.contains_key(&key) {
-            if own.len() >= MAX_HISTORIES_PER_NETNS || own.len() + self.len >= MAX_HISTORIES {
+            let reserve = if seen.sign == Sign::Unanswered(Unanswered::GivenUp) { RESERVE } else { 0 };
+            if own.len() >= MAX_HISTORIES_PER_NETNS + reserve || own.len() + self.len >= MAX_HISTORIES + reserve {
                 return None;
             }
             self.len += 1;

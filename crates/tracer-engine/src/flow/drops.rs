@@ -138,6 +138,7 @@ impl DropTable {
     }
 
     fn add_finished(&mut self, client_isn: u32, ended: Ktime) {
+        self.expire_finished(ended);
         if self.finished_order.len() >= MAX_ENTRIES {
             let Self { finished_attempts, finished_order, .. } = self;
             let is_old = |isn: &mut u32| finished_attempts.get(isn).is_none_or(|at| ended.since(*at) >= MAX_QUEUE_TIME);
@@ -170,7 +171,16 @@ impl DropTable {
         self.drops.get(&DropKey::Handshake(client_isn))
     }
 
+    /// Removes old attempts, because a later one can have the same sequence number.
+    fn expire_finished(&mut self, now: Ktime) {
+        let Self { finished_attempts: attempts, finished_order: order, .. } = self;
+        while let Some(isn) = order.pop_front_if(|isn| attempts.get(isn).is_none_or(|at| now.since(*at) > RETENTION)) {
+            attempts.remove(&isn);
+        }
+    }
+
     fn expire(&mut self, now: Ktime) {
+        self.expire_finished(now);
         while self.order.front().is_some_and(|(at, _)| now.since(*at) > RETENTION || self.order.len() >= MAX_ENTRIES) {
             let Some((at, key)) = self.order.pop_front() else { return };
             // `remove_leg` removes an entry from `drops`, but leaves its key in `order`. A later drop may have created

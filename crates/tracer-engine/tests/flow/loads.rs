@@ -144,7 +144,7 @@ fn play_local_refusals(lab: &mut Lab, flows: usize) -> Vec<DroppedSegment> {
     Vec::new()
 }
 
-fn drop_syn(lab: &Lab, connection: &Connection) -> DroppedSegment {
+pub(crate) fn drop_syn(lab: &Lab, connection: &Connection) -> DroppedSegment {
     let client_isn = connection.handshake.map_or(0, |handshake| handshake.client_isn);
     DroppedSegment {
         at: lab.wire.now,

@@ -227,3 +227,16 @@ fn a_success_is_no_failure_and_a_sidecars_own_lookup_has_no_record() {
     of_proxy.lookup.is_tcp = true;
     assert!(judge(engine(&cluster()), of_proxy, None).is_some(), "the sidecar forwards the application's TCP");
 }
+
+#[test]
+fn more_lookups_than_can_wait_for_facts_are_judged_at_once() {
+    let (mut engine, mut records) = (Engine::new(EngineConfig::default()), 0);
+    for _ in 0..1100 {
+        engine.handle(Input::Lookup(event("db", NoSuchName, DNS)), &mut |_| records += 1);
+    }
+    assert_eq!(records, 1100 - 1024);
+    while let Some(due) = engine.next_tick() {
+        engine.handle(Input::Tick(due), &mut |_| records += 1);
+    }
+    assert_eq!(records, 1100);
+}

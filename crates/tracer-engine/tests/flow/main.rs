@@ -1,6 +1,7 @@
 //! Tests of the engine. Each test passes generated kernel events to the engine, and checks the records that come out.
 //! The tests need no clock, no sleep and no kernel.
 
+mod allocator;
 mod ambient;
 mod answers;
 mod bursts;

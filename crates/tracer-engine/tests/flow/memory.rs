@@ -1,10 +1,9 @@
 //! Tests that the flows stay within their memory, and return it after a flood. The tests count the allocated bytes.
 
+use crate::allocator::ALLOCATED;
 use crate::lab::{Cluster, Lab, flows};
 use crate::loads::{self, CLIENT, LOADS, PLAIN, error_answer, list_inputs, open_direct};
 use crate::wire::Sender;
-use std::alloc::{GlobalAlloc, Layout, System};
-use std::cell::Cell;
 use std::net::IpAddr;
 use tracer_engine::record::Record;
 use tracer_engine::socket::{ShedCounts, SocketEvent};
@@ -12,35 +11,6 @@ use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_istio::net::Ktime;
 
 const MIB: u64 = 1 << 20;
-
-/// Counts the bytes that each thread has allocated, with glibc's header and rounding.
-struct CountingAllocator;
-
-thread_local! {
-    static ALLOCATED: Cell<u64> = const { Cell::new(0) };
-}
-
-fn count_bytes(layout: Layout) -> u64 {
-    (layout.size() as u64 + 8).next_multiple_of(16)
-}
-
-// SAFETY: every call is forwarded unchanged to the system's allocator.
-unsafe impl GlobalAlloc for CountingAllocator {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        ALLOCATED.set(ALLOCATED.get().wrapping_add(count_bytes(layout)));
-        // SAFETY: the caller's guarantees apply to the system's allocator too.
-        unsafe { System.alloc(layout) }
-    }
-
-    unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
-        ALLOCATED.set(ALLOCATED.get().wrapping_sub(count_bytes(layout)));
-        // SAFETY: the caller's guarantees apply to the system's allocator too.
-        unsafe { System.dealloc(at, layout) }
-    }
-}
-
-#[global_allocator]
-static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 fn start_engine(cluster: &Cluster, flow_memory: u64) -> Engine {
     let mut engine = Engine::new(EngineConfig::default());

@@ -10,6 +10,7 @@ mod no_answer;
 mod older;
 mod purposes;
 mod replies;
+mod room;
 mod stale_address;
 mod streams;
 mod traps;

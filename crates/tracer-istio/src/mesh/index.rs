@@ -139,9 +139,15 @@ impl Index {
         self.addresses.note_failed_connect(ip, at) && self.need_pods_at(ip, at)
     }
 
-    /// Removes tombstones that are too old at `now`. This only frees memory, because look-ups ignore such tombstones.
+    /// Removes the tombstones and the answers for addresses that are too old at `now`, and the cgroups of pods that were
+    /// no longer known then. This only frees memory.
     pub fn expire(&mut self, now: Ktime) {
-        self.addresses.expire(now);
+        let mut unknown = self.cgroups.list_pods();
+        self.addresses.expire(now, |uid| _ = unknown.remove(&uid));
+        self.cgroups.expire(&unknown, self.latest_change, now);
+        if let Some(known) = &mut self.known_part {
+            known.expire(now);
+        }
     }
 
     /// Returns a number that changes with every change of the facts. Cached simulations are valid as long as this

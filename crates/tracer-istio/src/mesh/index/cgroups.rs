@@ -2,7 +2,7 @@
 
 use crate::mesh::facts::PodUid;
 use crate::net::{CgroupId, CgroupOwner, Ktime};
-use rustc_hash::FxHashMap as HashMap;
+use rustc_hash::{FxHashMap as HashMap, FxHashSet as HashSet};
 
 /// The owners of this node's cgroups.
 #[derive(Debug, Default)]
@@ -16,6 +16,8 @@ struct CgroupAssignment {
     at: Ktime,
     /// `None` for a cgroup without a pod.
     uid: Option<PodUid>,
+    /// When the facts last had the pod. They never have the uid of a static pod, whose cgroup must stay.
+    known_at: Option<Ktime>,
 }
 
 /// The owner of the processes in a cgroup.
@@ -40,7 +42,23 @@ impl CgroupTable {
         if self.pods.len() >= MAX_CGROUPS {
             self.evict_older_half();
         }
-        self.pods.insert(owner.cgroup, CgroupAssignment { at: owner.at, uid: owner.pod.as_deref().map(PodUid::from) });
+        self.pods.insert(
+            owner.cgroup,
+            CgroupAssignment { at: owner.at, known_at: None, uid: owner.pod.as_deref().map(PodUid::from) },
+        );
+    }
+
+    pub(super) fn list_pods(&self) -> HashSet<PodUid> {
+        self.pods.values().filter_map(|assignment| assignment.uid).collect()
+    }
+
+    /// Removes the cgroups of the pods that left the facts before `before`. The facts lack the `unknown` pods at `now`.
+    pub(super) fn expire(&mut self, unknown: &HashSet<PodUid>, now: Ktime, before: Ktime) {
+        self.pods.retain(|_, own| {
+            let is_known = own.uid.is_some_and(|uid| !unknown.contains(&uid));
+            own.known_at = if is_known { Some(now) } else { own.known_at };
+            is_known || own.known_at.is_none_or(|at| at >= before)
+        });
     }
 
     pub(super) fn process_owner(&self, cgroup: CgroupId) -> ProcessOwner {
@@ -64,6 +82,18 @@ impl CgroupTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_cgroups_of_deleted_pods_expire() {
+        let mut cgroups = CgroupTable::default();
+        for (number, pod) in (0..).zip([Some("deleted"), Some("running"), Some("static"), None]) {
+            cgroups.insert(&CgroupOwner { at: Ktime(1), cgroup: CgroupId(number), pod: pod.map(Into::into) });
+        }
+        cgroups.expire(&HashSet::from_iter(["static".into()]), Ktime(10), Ktime(5));
+        cgroups.expire(&HashSet::from_iter(["static".into(), "deleted".into()]), Ktime(20), Ktime(15));
+        let is_kept = |number| cgroups.process_owner(CgroupId(number)) != ProcessOwner::Unknown;
+        assert_eq!([0, 1, 2, 3].map(is_kept), [false, true, true, true]);
+    }
 
     #[test]
     fn keeps_the_latest_cgroups_within_the_limit() {

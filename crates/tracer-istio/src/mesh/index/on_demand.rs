@@ -104,6 +104,10 @@ impl KnownPart {
         }
     }
 
+    pub(super) fn expire(&mut self, now: Ktime) {
+        self.resolved.retain(|_, resolved| now.since(resolved.at) < NODE_LOOKUP_LIFETIME);
+    }
+
     fn request(&self, request: FactRequest) {
         self.misses.set(self.misses.get() + 1);
         self.add_request(request);

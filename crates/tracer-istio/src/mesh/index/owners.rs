@@ -214,9 +214,13 @@ impl AddressTable {
         self.histories.get_mut(ip).is_some_and(|history| history.note_failed_connect(at))
     }
 
-    /// Removes tombstones that are too old at `now`.
-    pub(super) fn expire(&mut self, now: Ktime) {
-        self.histories.retain(|history| history.expire(now));
+    /// Removes tombstones that are too old at `now`. Calls `visit` with each pod that had an entry.
+    pub(super) fn expire(&mut self, now: Ktime, mut visit: impl FnMut(PodUid)) {
+        self.host_network_by_uid.keys().copied().for_each(&mut visit);
+        self.histories.retain(|history| {
+            history.assignments().for_each(|assignment| visit(assignment.pod.uid));
+            history.expire(now)
+        });
     }
 
     pub(super) fn add_node(&mut self, node: &Node) {

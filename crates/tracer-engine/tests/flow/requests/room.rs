@@ -1,0 +1,59 @@
+//! Failures beside more healthy connections than the engine's tables hold.
+
+use super::{PLAIN, SECOND, Scene, UNANSWERED, count};
+use crate::lab::endpoint;
+use crate::loads::{drop_syn, error_answer, open_direct};
+use crate::wire::Connection;
+use tracer_engine::Input;
+use tracer_engine::record::Record;
+use tracer_engine::socket::{ConnectError, DroppedSegment, Millis, SocketChange, Wait, WaitStage};
+
+fn wait(stage: WaitStage, waited: u32) -> SocketChange {
+    SocketChange::Waited(Wait { stage, requests: 1, waited: Millis(waited), is_read: None, dialogue: UNANSWERED })
+}
+
+/// Lets connections to this many ports report `change` at once. Returns one more connection of their pod, to port 80.
+fn fill(ports: u16, change: &SocketChange) -> (Scene, Connection) {
+    let mut scene = Scene::new();
+    let all: Vec<_> = (0..ports).map(|port| open_direct(&mut scene.lab, PLAIN, 1000 + port)).collect();
+    let failing = open_direct(&mut scene.lab, PLAIN, 80);
+    scene.lab.wire.advance(200 * SECOND);
+    for connection in &all {
+        scene.emit(connection.client, change.clone());
+    }
+    (scene, failing)
+}
+
+#[test]
+fn gaps_take_no_group_from_a_failure() {
+    for change in [SocketChange::StatusUnknown, wait(WaitStage::Waiting, 120_000)] {
+        let (mut scene, failing) = fill(1100, &change);
+        scene.emit(failing.client, error_answer());
+        let (gaps, failures): (Vec<_>, Vec<_>) = scene.failures(&[PLAIN]).into_iter().partition(|own| count(own) == 0);
+        assert_eq!(failures.iter().map(|own| (own.server.port, count(own))).collect::<Vec<_>>(), [(80, 1)]);
+        assert_eq!(gaps.len(), 1024);
+    }
+}
+
+#[test]
+fn long_polls_take_no_history_from_a_client_that_gives_up() {
+    let (mut scene, failing) = fill(1400, &wait(WaitStage::Answered, 30_000));
+    for _ in 0..2 {
+        scene.lab.wire.advance(3 * SECOND);
+        scene.emit(failing.client, wait(WaitStage::GivenUp, 2000));
+    }
+    assert_eq!(count(&scene.only_failure(&[PLAIN])), 2);
+}
+
+#[test]
+fn a_failed_connect_hides_drops_with_its_sequence_number_only_for_minutes() {
+    for (seconds, flows) in [(5, 1), (3600, 2)] {
+        let mut scene = Scene::new();
+        let attempt = scene.lab.connect(PLAIN, "10.244.1.31:8080");
+        scene.lab.wire.fail(&attempt, ConnectError::Refused);
+        scene.lab.wire.advance(seconds * SECOND);
+        let dropped = DroppedSegment { source: endpoint("192.0.2.9:4000"), ..drop_syn(&scene.lab, &attempt) };
+        scene.changes.push((dropped.at, Input::Dropped(dropped)));
+        assert_eq!(scene.records(&[PLAIN]).iter().filter(|record| matches!(record, Record::Flow(_))).count(), flows);
+    }
+}
