@@ -4,6 +4,7 @@
 
 mod daemon_history;
 mod daemon_stream;
+mod evicted_gaps;
 mod filter;
 mod journal_index;
 mod journal_stream;

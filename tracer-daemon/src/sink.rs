@@ -4,6 +4,7 @@
 //! A sink cannot slow down the engine. Records that a sink cannot take are counted and reported as lost.
 
 mod hub;
+mod queue;
 
 pub mod journal;
 pub mod metrics;

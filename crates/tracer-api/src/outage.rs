@@ -44,6 +44,12 @@ pub enum OutageCause {
     Folding,
     /// The daemon has stopped at this time, and holds no records. Only `FILE.state` has this cause.
     Stopped,
+    /// The journal got records of gaps in this time, which the failure journal lacks. Only `FILE.state` has this cause.
+    GapsWritten,
+    /// The failures of this time are still kept, but records of its gaps are not. `lost` counts one.
+    GapsEvicted,
+    /// The collector has not got records of this time.
+    Unexported,
 }
 
 impl Outage {
@@ -60,6 +66,23 @@ impl Outage {
 
     pub fn to_line(&self) -> JsonLine {
         json_line(self)
+    }
+
+    /// Takes this for a time with records of gaps, and returns the part of it before a journal's `beginning`.
+    pub fn to_evicted_gaps(&self, beginning: Timestamp) -> Option<Self> {
+        (self.since < beginning).then(|| Self {
+            // Older readers ignore a notice that counts nothing.
+            lost: Loss { events: 0, records: 1 },
+            ..Self::new(OutageCause::GapsEvicted, &self.node, self.since, self.time.min(beginning))
+        })
+    }
+
+    /// Joins this outage with `known`, or makes it the first.
+    pub fn add_to(self, known: &mut Option<Self>) {
+        match known {
+            Some(known) => known.join(&self),
+            None => *known = Some(self),
+        }
     }
 
     /// Adds the counts of another outage, and extends the time to include it.

@@ -248,6 +248,9 @@ pub struct FactsStatus {
     /// time that the API server sends it.
     #[serde(default)]
     pub malformed: u64,
+    /// The number of objects whose current version cannot be read. `null` from an older daemon.
+    #[serde(default)]
+    pub unreadable: Option<u64>,
     /// The number of objects with values that this version cannot read.
     #[serde(default)]
     pub partly_read: u64,

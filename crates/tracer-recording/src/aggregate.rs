@@ -6,8 +6,8 @@
 //! grouped by their workloads, port and reason. The first flow of a group is reported immediately. The later flows are
 //! counted, and the count is reported at growing intervals.
 //!
-//! Failures are limited in the same way, but with allowances and groups of their own. So connections never delay the
-//! record of a failure, not even those of the same pod.
+//! Failures and gaps are limited in the same way, each with allowances and groups of their own. So healthy connections
+//! never delay the record of a failure, not even those of the same pod.
 //!
 //! This module reads no clock. It takes the time from the records and from the argument of `FlowAggregator::tick`, so
 //! that the replay of a tape emits the same lines.
@@ -15,6 +15,7 @@
 use super::fair::RecordOwner;
 use super::fair::{FairStore, Ticket};
 use super::key_hasher::KeyHasherSeed;
+use super::output::Retention;
 use rustc_hash::FxHashMap;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash};
@@ -44,6 +45,10 @@ pub const LONGEST_DELAY: Duration = Duration::from_mins(10);
 const FLOW_LIMITS: RecordLimits = RecordLimits { at_once: 2048, groups: 512, longest_pause: LONGEST_DELAY };
 /// The engine has already combined the equal failures of each second, so fewer records are enough.
 const FAILURE_LIMITS: RecordLimits = RecordLimits { at_once: 512, groups: 256, longest_pause: Duration::from_mins(1) };
+/// The positions in `FlowAggregator::limiters`.
+const FLOWS: usize = 0;
+const FAILURES: usize = 1;
+const GAPS: usize = 2;
 const ONE_MORE: Duration = Duration::from_secs(1);
 const MIN_SWEEP_SIZE: usize = 256;
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
@@ -79,8 +84,8 @@ pub type Emit<'e> = dyn FnMut(Box<FlowRecord>, Option<Repetition>) + 'e;
 /// Emits each flow and each failure as a record of its own, or as a part of a group.
 #[derive(Debug)]
 pub struct FlowAggregator {
-    flows: RecordLimiter,
-    failures: RecordLimiter,
+    /// The limiters of flows, of failures and of gaps.
+    limiters: [RecordLimiter; 3],
 }
 
 /// The allowances and groups for one kind of record.
@@ -164,55 +169,57 @@ enum PeerKey<'r> {
 
 impl FlowAggregator {
     pub fn new() -> Self {
-        Self { flows: RecordLimiter::new(FLOW_LIMITS), failures: RecordLimiter::new(FAILURE_LIMITS) }
+        Self { limiters: [FLOW_LIMITS, FAILURE_LIMITS, FAILURE_LIMITS].map(RecordLimiter::new) }
     }
 
     /// Takes a flow with its verdict.
     pub fn take_flow(&mut self, record: Box<FlowRecord>, emit: &mut Emit<'_>) {
-        self.flows.take(record, false, emit);
+        self.limiters[FLOWS].take(record, false, emit);
     }
 
     /// Takes the interim report of a connect whose SYN is still unanswered. The report is either emitted immediately or
     /// dropped; it never waits in a group. Dropping it is safe, because the flow is reported again with its verdict.
     pub fn take_interim(&mut self, record: Box<FlowRecord>, emit: &mut Emit<'_>) {
-        self.flows.take(record, true, emit);
+        self.limiters[FLOWS].take(record, true, emit);
     }
 
     /// Takes a failure. If it waits in a group, the group's record has the sum of all failed requests.
     pub fn take_failure(&mut self, record: Box<FlowRecord>, emit: &mut Emit<'_>) {
-        self.failures.take(record, false, emit);
+        let kind = if Retention::of(&record) == Retention::Gap { GAPS } else { FAILURES };
+        self.limiters[kind].take(record, false, emit);
     }
 
     /// Returns when the next `tick` is due.
     pub fn next_tick(&self) -> Option<Ktime> {
-        [self.flows.due, self.failures.due].into_iter().flatten().min()
+        self.limiters.iter().filter_map(|limiter| limiter.due).min()
     }
 
     /// Emits the records that are due by `now`.
     pub fn tick(&mut self, now: Ktime, emit: &mut Emit<'_>) {
-        self.flows.tick(now, emit);
-        self.failures.tick(now, emit);
+        for limiter in &mut self.limiters {
+            limiter.tick(now, emit);
+        }
     }
 
     /// Returns the time of the oldest flow or failure that waits in a group.
     pub fn waiting_since(&self) -> Option<Ktime> {
-        let groups = self.flows.groups.iter().chain(self.failures.groups.iter());
+        let groups = self.limiters.iter().flat_map(|limiter| limiter.groups.iter());
         groups.filter_map(|group| Some(group.held.as_ref()?.1.since)).min()
     }
 
     /// Returns a number that changes whenever the result of `list_waiting_problems` may.
     pub fn generation(&self) -> u64 {
-        self.flows.generation + self.failures.generation
+        self.limiters.iter().map(|limiter| limiter.generation).sum()
     }
 
     /// Returns the waiting records of failures, and of flows that may have failed. Each has a number that stays the same
     /// for as long as the record does.
     pub fn list_waiting_problems(&self) -> impl Iterator<Item = (u64, &FlowRecord, Option<Repetition>)> {
-        (0..).zip([&self.flows, &self.failures]).flat_map(|(kind, limiter)| {
+        self.limiters.iter().enumerate().flat_map(|(kind, limiter)| {
             limiter.groups.iter().filter_map(move |group| {
                 let (record, repeated) = group.held.as_ref()?;
-                let is_problem = kind == 1 || matches!(record.verdict.class, Class::Rejected | Class::Undetermined);
-                let number = 2 * group.generation + kind;
+                let is_problem = kind != FLOWS || matches!(record.verdict.class, Class::Rejected | Class::Undetermined);
+                let number = 3 * group.generation + kind as u64;
                 (is_problem || record.symptom.is_some())
                     .then(|| (number, &**record, (repeated.count != 1).then_some(*repeated)))
             })
@@ -221,8 +228,8 @@ impl FlowAggregator {
 
     /// Emits all records that wait in their groups.
     pub fn drain(&mut self, emit: &mut Emit<'_>) {
-        self.flows.generation += 1;
-        for (_, group) in self.flows.groups.iter_mut().chain(self.failures.groups.iter_mut()) {
+        self.limiters[FLOWS].generation += 1;
+        for (_, group) in self.limiters.iter_mut().flat_map(|limiter| limiter.groups.iter_mut()) {
             group.emit(emit);
         }
     }

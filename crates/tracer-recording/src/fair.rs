@@ -38,7 +38,7 @@ impl<O: Clone + Eq + Hash, T> FairStore<O, T> {
     /// Adds a value. If the store is full, evicts and returns the oldest value of the owner with the most values. If
     /// several owners have the most values, evicts the oldest of all their values.
     pub fn push(&mut self, owner: O, value: T) -> (Ticket, Option<T>) {
-        let evicted = if self.values.len() >= self.capacity { self.evict() } else { None };
+        let evicted = if self.is_full() { self.evict() } else { None };
         let ticket = Ticket(self.next);
         self.next += 1;
         self.resize(&owner, |tickets| tickets.insert(ticket));
@@ -52,6 +52,10 @@ impl<O: Clone + Eq + Hash, T> FairStore<O, T> {
         let own = self.owners.get(owner).map_or(0, BTreeSet::len);
         let most = self.sizes.last().map_or(0, |(size, _)| *size);
         self.values.len() < self.capacity || most > MANY * (own + 1)
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.values.len() >= self.capacity
     }
 
     pub fn get_mut(&mut self, ticket: Ticket) -> Option<&mut T> {

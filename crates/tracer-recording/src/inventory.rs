@@ -164,7 +164,8 @@ impl Inventory {
     /// the client's pod. Look up that pod and pass it to `set_client_pod`.
     pub fn add_flow(&mut self, flow: &FlowRecord, at: Timestamp) -> Option<ObjectKey> {
         let call = relevant_call(flow)?;
-        self.add_call(flow, connection_of(flow, call), ConnectionStats::of(flow, call, at))
+        let needs_pod = self.add(connection_of(flow, call), flow.reporter, ConnectionStats::of(flow, call, at));
+        needs_pod.then(|| find_client_pod(flow)).flatten()
     }
 
     /// Counts further flows like one that was added.
@@ -173,19 +174,6 @@ impl Inventory {
             let stats =
                 ConnectionStats { count: count.try_into().unwrap_or(u32::MAX), ..ConnectionStats::of(flow, call, at) };
             self.add(connection_of(flow, call), flow.reporter, stats);
-        }
-    }
-
-    fn add_call(
-        &mut self,
-        flow: &FlowRecord,
-        connection: DistinctConnection,
-        stats: ConnectionStats,
-    ) -> Option<ObjectKey> {
-        let needs_pod = self.add(connection, flow.reporter, stats);
-        match &flow.client.identity {
-            Attribution::Pod(identity) if needs_pod => Some(identity.pod.clone()),
-            _ => None,
         }
     }
 
@@ -352,6 +340,14 @@ impl Inventory {
     }
 }
 
+/// Returns the pod that opened a flow, if it runs on the reporting node.
+fn find_client_pod(flow: &FlowRecord) -> Option<ObjectKey> {
+    match &flow.client.identity {
+        Attribution::Pod(identity) if flow.reporter == Reporter::Source => Some(identity.pod.clone()),
+        _ => None,
+    }
+}
+
 /// Returns the largest limit per client at which all clients together keep at most `total` connections.
 fn find_limit(mut sizes: Vec<usize>, total: usize) -> usize {
     sizes.sort_unstable();
@@ -437,7 +433,7 @@ impl SharedInventory {
     }
 
     /// Adds the connection of a flow, as [`Inventory::add_flow`] does, but faster if the connection is already in
-    /// `RecentConnections`.
+    /// `RecentConnections`. Otherwise it also returns a client that has an example pod, which a rollout may have outdated.
     pub fn add_flow(&self, flow: &FlowRecord, at: Timestamp) -> Option<ObjectKey> {
         let call = relevant_call(flow)?;
         let stats = ConnectionStats::of(flow, call, at);
@@ -450,7 +446,8 @@ impl SharedInventory {
         }
         let connection = connection_of(flow, call);
         counted.recent.add(flow, call, connection.clone());
-        counted.inventory.add_call(flow, connection, stats)
+        counted.inventory.add(connection, flow.reporter, stats);
+        find_client_pod(flow)
     }
 
     /// Remembers `pod` as an example of the pods of `client`.

@@ -9,13 +9,13 @@ use tracer_api::{
     hash_handshake,
 };
 use tracer_engine::record::{FlowId, FlowRecord, ShedRecord, VerdictScope};
-use tracer_engine::socket::Handshake;
+use tracer_engine::socket::{Handshake, LookupResult};
 use tracer_istio::net::Ktime;
 use tracer_istio::verdict::Class;
 use tracer_system::clock::Epoch;
 
-/// Texts that identify without parsing the lines for which [`OutputRecord::is_kept_apart`] is true. The text before
-/// `"class"` distinguishes the record's own class from that of a candidate.
+/// Texts that identify without parsing the lines that a failure journal can have. Older releases wrote gaps there too.
+/// The text before `"class"` distinguishes the record's own class from that of a candidate.
 pub const KEPT_APART_TEXTS: [&str; 5] = [
     r#"},"class":"rejected""#,
     r#""revises":{"class":"rejected""#,
@@ -23,6 +23,36 @@ pub const KEPT_APART_TEXTS: [&str; 5] = [
     r#""scope":"lookup""#,
     LOSS_TEXT,
 ];
+
+/// The records that share a bounded store. Healthy traffic can cause any number of the first two kinds, so they never
+/// take the room of a failure.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Retention {
+    /// A flow that is not rejected.
+    Flow,
+    /// A record or notice which only shows that something was not seen.
+    Gap,
+    /// A failure, a rejected flow, or a record that ends one of these.
+    Failure,
+}
+
+impl Retention {
+    pub fn of(record: &FlowRecord) -> Self {
+        let FlowRecord { scope, verdict, revises, failure, lookup, .. } = record;
+        let is_gap = *scope == VerdictScope::Failure && failure.as_ref().is_some_and(|failure| failure.gap.is_some())
+            || lookup.as_ref().is_some_and(|lookup| lookup.result == LookupResult::Unread);
+        if is_gap {
+            Self::Gap
+        } else if matches!(scope, VerdictScope::Failure | VerdictScope::Lookup)
+            || verdict.class == Class::Rejected
+            || matches!(revises, Some((Class::Rejected, _)))
+        {
+            Self::Failure
+        } else {
+            Self::Flow
+        }
+    }
+}
 
 /// A record on its way to the sinks. The first sink that needs the record's JSON creates it for all sinks.
 #[derive(Debug)]
@@ -154,18 +184,17 @@ impl OutputRecord {
         Some(public)
     }
 
-    /// Returns whether the record is kept apart from the healthy traffic, so that this traffic cannot evict it. These
-    /// are failures, DNS look-ups, rejected flows, the records that revise a rejection, and notices of loss.
-    pub fn is_kept_apart(&self) -> bool {
+    pub fn retention(&self) -> Retention {
         match &self.content {
-            OutputContent::Flow(record, _) => {
-                matches!(record.scope, VerdictScope::Failure | VerdictScope::Lookup)
-                    || record.verdict.class == Class::Rejected
-                    || matches!(record.revises, Some((Class::Rejected, _)))
-            }
-            OutputContent::Lost(..) | OutputContent::Shed(_) => true,
-            OutputContent::Folded(..) | OutputContent::FromJournal(_) => false,
+            OutputContent::Flow(record, _) => Retention::of(record),
+            OutputContent::Lost(..) | OutputContent::Shed(_) => Retention::Gap,
+            OutputContent::Folded(..) | OutputContent::FromJournal(_) => Retention::Flow,
         }
+    }
+
+    /// Returns whether the record is kept apart from the healthy traffic, so that this traffic cannot evict it.
+    pub fn is_kept_apart(&self) -> bool {
+        self.retention() == Retention::Failure
     }
 
     /// Returns whether an earlier daemon wrote this record.

@@ -168,6 +168,7 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
             why,
             heard_seconds,
             malformed,
+            unreadable,
             partly_read,
             unread,
             commands,
@@ -183,7 +184,8 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
             seconds.map(|s| format!(", {what} {} ago", format_age(s))).unwrap_or_default()
         };
         let (changed, heard) = (ago("changed", age_seconds), ago("last contact", heard_seconds));
-        let malformed = if *malformed > 0 { format!(", {malformed} unreadable") } else { String::new() };
+        let malformed = unreadable.unwrap_or(*malformed);
+        let malformed = if malformed > 0 { format!(", {malformed} unreadable") } else { String::new() };
         let state = state.as_ref().map(|state| format!(", {state}")).unwrap_or_default();
         let why = why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
         let partly = if *partly_read > 0 { format!(", {partly_read} with unknown values") } else { String::new() };

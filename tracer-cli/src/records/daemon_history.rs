@@ -2,7 +2,7 @@
 
 use super::lookups::is_dns_hook;
 use super::outages::round_up;
-use super::time_spans::{TimeQuestion, TimeRange, begins_after};
+use super::time_spans::{TimeQuestion, TimeRange, VERDICT_DELAY, begins_after};
 use crate::units::format_age;
 use jiff::{SignedDuration, Timestamp};
 use tracer_api::{FactsStatus, Gap, Hook, RecordCounts, Status};
@@ -105,7 +105,7 @@ fn advise(status: &Status) -> &'static str {
 }
 
 /// Checks the current state of a daemon. At the time of the flows, the state may have been different.
-pub(super) fn check_state(status: &Status, since: Timestamp) -> Vec<(bool, Gap)> {
+pub(super) fn check_state(status: &Status, TimeRange { since, until }: TimeRange) -> Vec<(bool, Gap)> {
     let mut found = Vec::new();
     let mut add = |bears, kind, says: String| found.push((bears, Gap::new(kind, says)));
     if let Some(problem) = &status.cgroup_problem {
@@ -135,7 +135,8 @@ pub(super) fn check_state(status: &Status, since: Timestamp) -> Vec<(bool, Gap)>
             add(last_missed.is_none_or(|time| time >= since), GapKind::HookOff, says);
         }
     }
-    if let Some(lag) = status.behind_seconds.map(format_age) {
+    let age = status.time.duration_since(until).saturating_sub(VERDICT_DELAY).as_secs();
+    if let Some(lag) = status.behind_seconds.filter(|lag| i128::from(*lag) >= age.into()).map(format_age) {
         add(
             true,
             GapKind::EventsLost,
@@ -152,7 +153,7 @@ pub(super) fn check_state(status: &Status, since: Timestamp) -> Vec<(bool, Gap)>
 }
 
 fn check_facts(facts: &FactsStatus) -> Vec<(bool, Gap)> {
-    let FactsStatus { kind, synced, state, why, heard_seconds, malformed, partly_read, unread, .. } = facts;
+    let FactsStatus { kind, synced, state, why, heard_seconds, malformed, unreadable, partly_read, unread, .. } = facts;
     let known = Kind::ALL.iter().copied().find(|known| known.name() == kind);
     let mut found = Vec::new();
     let mut add = |bears, says: String, remedy: &str| {
@@ -174,7 +175,8 @@ fn check_facts(facts: &FactsStatus) -> Vec<(bool, Gap)> {
     }
     // The kernel shows a failure whatever Istio's objects are. But a record needs these kinds to name its subject.
     let names_flows = matches!(known, Some(Kind::Pod | Kind::Service | Kind::EndpointSlice));
-    if *malformed > 0 {
+    let malformed = unreadable.unwrap_or(*malformed);
+    if malformed > 0 {
         add(names_flows, format!("{malformed} unreadable objects were ignored"), see_status);
     }
     if let Some(first) = unread.first() {

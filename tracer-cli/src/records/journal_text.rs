@@ -96,7 +96,7 @@ impl OpenedFiles {
 }
 
 /// Returns the path that a file had before a rotation.
-fn unrotated(path: &Path) -> PathBuf {
+pub(super) fn unrotated(path: &Path) -> PathBuf {
     if path.extension().is_some_and(|extension| extension == "1") { path.with_extension("") } else { path.to_owned() }
 }
 

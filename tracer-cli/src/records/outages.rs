@@ -31,8 +31,8 @@ impl Outages {
         if matches!(cause, OutageCause::Unfinished | OutageCause::Folding | OutageCause::Stopped) {
             self.nodes_with_state.insert(node.clone());
         }
-        // The ids of a journal's records show its restarts.
-        if matches!(cause, OutageCause::Restart | OutageCause::Stopped) {
+        // The ids of a journal's records show its restarts, and `find_evicted_gaps` reads the time of its gaps.
+        if matches!(cause, OutageCause::GapsWritten | OutageCause::Restart | OutageCause::Stopped) {
             return;
         }
         // A notice of lost events that was itself lost counts as a record.
@@ -54,15 +54,19 @@ impl Outages {
         }
     }
 
-    /// Returns the number of records that journals could not write in this time range.
+    /// Returns the number of records that journals or the export could not write in this time range.
     pub(crate) fn count_unwritten(&self, range: TimeRange) -> u64 {
-        let unwritten = self.join_in(range).filter(|(_, cause, ..)| *cause == OutageCause::Unwritten);
+        let unwritten = self
+            .join_in(range)
+            .filter(|(_, cause, ..)| matches!(cause, OutageCause::Unwritten | OutageCause::Unexported));
         unwritten.map(|(.., records)| records).fold(0, u64::saturating_add)
     }
 
     /// Returns the times in `range` that may lack failures.
     pub(super) fn find_times(&self, range: TimeRange) -> impl Iterator<Item = TimeRange> {
-        self.join_in(range).filter(|(_, cause, ..)| *cause != OutageCause::Folding).map(|(_, _, time, _)| time)
+        self.join_in(range)
+            .filter(|(_, cause, ..)| !matches!(cause, OutageCause::Folding | OutageCause::GapsEvicted))
+            .map(|(_, _, time, _)| time)
     }
 
     /// Returns a gap for each node and cause.
@@ -89,7 +93,22 @@ impl Outages {
                     let says = format!("records since {from} may be missing: {why}");
                     (GapKind::Window, says, format!("ask with --until {from}"))
                 }
-                OutageCause::Folding | OutageCause::Restart | OutageCause::Stopped => return None,
+                OutageCause::GapsEvicted => {
+                    let says =
+                        format!("from {from} to {to}, the failures are kept, but not the records of what was not seen");
+                    (
+                        GapKind::Window,
+                        says,
+                        format!("{later}; to keep more, use --journal with a larger --journal-size"),
+                    )
+                }
+                OutageCause::Unexported => {
+                    let says = format!("the export lost {} from {from} to {to}", count(records, "record"));
+                    (GapKind::RecordsLost, says, format!("ask the daemon, or {later}"))
+                }
+                OutageCause::GapsWritten | OutageCause::Folding | OutageCause::Restart | OutageCause::Stopped => {
+                    return None;
+                }
             };
             Some((node, Gap::new(kind, says).with_remedy(remedy)))
         })

@@ -1,10 +1,11 @@
 //! What a source shows about itself while it is read, and the gaps that follow from that (`docs/records.md#gaps`).
 
 use super::daemon_history::{DaemonHistory, check_state, check_window, list_restarts};
+use super::evicted_gaps::find_evicted_gaps;
 use super::outages::{Outages, leave_out};
 use super::peers::RemotePeers;
 use super::shed_pods::ShedPods;
-use super::time_spans::{TimeQuestion, TimeRange, TimeSpans, run_of};
+use super::time_spans::{TimeQuestion, TimeRange, TimeSpans, VERDICT_DELAY, run_of};
 use super::{RecordSource, SourceLine, StreamEnd, find_empty_journals, has_failure_journals};
 use crate::units::count;
 use jiff::{SignedDuration, Timestamp};
@@ -21,8 +22,7 @@ use tracer_text::{object_name, read_json};
 
 /// The largest number of nodes that one gap names.
 const MAX_NAMED_NODES: usize = 5;
-/// The longest time by which a verdict follows its kernel events.
-const VERDICT_DELAY: SignedDuration = SignedDuration::from_secs(15);
+
 /// How much later than its last input a tape may end. Its end mark shows that no input is missing, but has no time.
 const TAPE_PRECISION: SignedDuration = SignedDuration::from_secs(2);
 
@@ -92,7 +92,10 @@ impl SourceState {
     pub(super) fn try_add_outage(&mut self, line: &[u8]) -> bool {
         let Some(mut outage) = Outage::from_line(line) else { return false };
         // The daemon watched until then, so a question about the end of a recording includes the outage.
-        if !matches!(outage.cause, OutageCause::Restart | OutageCause::Stopped) {
+        if !matches!(
+            outage.cause,
+            OutageCause::Restart | OutageCause::Stopped | OutageCause::GapsWritten | OutageCause::GapsEvicted
+        ) {
             let end = self.spans.add_notice(&outage.node, outage.time);
             // The daemon may have written records after its last state.
             if matches!(outage.cause, OutageCause::Unfinished | OutageCause::Folding) {
@@ -308,7 +311,7 @@ impl SourceState {
         let own = statuses.into_iter().flat_map(|status| {
             // Without a time, the question is about the backlog.
             let window = (question.range.since > Timestamp::MIN).then(|| check_window(status, question, of_all));
-            let found = window.into_iter().flatten().chain(check_state(status, question.range.since));
+            let found = window.into_iter().flatten().chain(check_state(status, question.range));
             found.map(|(bears, gap)| (status.node.as_str(), bears, gap))
         });
         let mut found = merge_nodes(own, matches!(source, RecordSource::AllNodes(..)));
@@ -326,6 +329,9 @@ impl SourceState {
             && self.find_lack(source).is_none()
         {
             found.extend(find_empty_journals(paths).map(|gap| (true, gap)));
+            let evicted = find_evicted_gaps(paths);
+            let gaps = evicted.check(question.range).map(|(node, gap)| (node, true, gap));
+            found.extend(merge_nodes(gaps, self.spans.nodes().nth(1).is_some()));
         }
         // A store sends only the records in the range, so there is no way to see how far back its data goes.
         if !matches!(source, RecordSource::Store(_)) {

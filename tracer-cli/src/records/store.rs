@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
-use tracer_api::SearchTexts;
+use tracer_api::{Outage, SearchTexts};
 use tracer_program::exit::CommandError;
 use tracer_program::http_client::{HttpClient, TlsFiles};
 use tracer_text::{message, read_json};
@@ -27,6 +27,8 @@ use tracer_text::{message, read_json};
 const TIMEOUT: Duration = Duration::from_secs(40);
 /// The longest time between the two reports of a connection: one from the client's node and one from the server's node.
 const REPORT_DELAY: SignedDuration = SignedDuration::from_secs(10);
+/// How long after a time range the end of an export's outage is searched. Its notice has the time of that end.
+const LONGEST_OUTAGE: SignedDuration = SignedDuration::from_hours(30 * 24);
 /// The maximum length of a line, in bytes. VictoriaLogs stores only shorter lines.
 const MAX_LINE: usize = 4 << 20;
 const LONGEST_ERROR: usize = 64 << 10;
@@ -50,6 +52,7 @@ pub struct StoreUrl(Uri);
 #[derive(Debug)]
 pub(crate) struct StoreStream {
     url: StoreUrl,
+    until: Timestamp,
     body: Option<Incoming>,
     /// The beginning of a line whose end has not arrived.
     partial: Vec<u8>,
@@ -76,7 +79,11 @@ impl RecordStore {
         let is_record = vec![r#""reporter":"#.to_owned()];
         let groups = [&is_record].into_iter().chain(groups).map(any).collect::<Vec<_>>().join(" ");
         let loss = phrase(&r#""lost":{"events":"#.to_owned());
-        format!("_time:[{since:.9}, {until:.9}] (({groups}) or {loss}) | sort by (_time) | fields _msg")
+        let (later, outage) = (until.checked_add(LONGEST_OUTAGE).unwrap_or(*until), phrase(&"unexported".to_owned()));
+        let outages = format!("_time:[{until:.9}, {later:.9}] {outage} {loss}");
+        format!(
+            "(_time:[{since:.9}, {until:.9}] (({groups}) or {loss})) or ({outages}) | sort by (_time) | fields _msg"
+        )
     }
 }
 
@@ -107,6 +114,7 @@ impl StoreStream {
         }
         Ok(Self {
             url: url.clone(),
+            until: store.until,
             body: Some(response.into_body()),
             partial: Vec::new(),
             merger: ReportMerger::default(),
@@ -179,7 +187,7 @@ impl StoreStream {
         let complete = line.record().and_then(|record| record.time.checked_sub(REPORT_DELAY).ok());
         if line.record().is_some() {
             self.merger.add(line);
-        } else {
+        } else if Outage::from_line(line.text.as_bytes()).is_none_or(|outage| outage.since <= self.until) {
             self.ready.push_back(line);
         }
         if let Some(complete) = complete {
@@ -243,7 +251,7 @@ mod tests {
         let texts = SearchTexts(vec![vec![r#"web""#.to_owned(), r#"web-v2""#.to_owned()]]);
         assert_eq!(
             store.query(&texts),
-            r#"_time:[2026-11-23T02:30:00.000000000Z, 2026-11-23T03:00:00.000000000Z] (((_msg:"\"reporter\":") (_msg:"web\"" or _msg:"web-v2\"")) or _msg:"\"lost\":{\"events\":") | sort by (_time) | fields _msg"#
+            r#"(_time:[2026-11-23T02:30:00.000000000Z, 2026-11-23T03:00:00.000000000Z] (((_msg:"\"reporter\":") (_msg:"web\"" or _msg:"web-v2\"")) or _msg:"\"lost\":{\"events\":")) or (_time:[2026-11-23T03:00:00.000000000Z, 2026-12-23T03:00:00.000000000Z] _msg:"unexported" _msg:"\"lost\":{\"events\":") | sort by (_time) | fields _msg"#
         );
     }
 

@@ -9,6 +9,8 @@ use tracer_api::Gap;
 use tracer_istio::gap::GapKind;
 use tracer_recording::replay::PlayedTape;
 
+/// The longest time by which a verdict follows its kernel events.
+pub(super) const VERDICT_DELAY: SignedDuration = SignedDuration::from_secs(15);
 /// How much earlier a node's records may end than those of the others, or later begin, if the user chose no time. The
 /// files of a cluster are copied one after the other, and a quiet node has only the records of the kubelet's probes.
 const SLACK: SignedDuration = SignedDuration::from_secs(30);

@@ -251,9 +251,10 @@ impl ClusterForwarder {
                 WatchUpdate::Event(event) => changes.extend(self.convert_event(event)),
                 WatchUpdate::Malformed { object, why } => {
                     warn!("facts: cannot read {object}: {why}; its previous version stays in use");
-                    self.status.count_unreadable(object.kind.fact_kind());
+                    self.status.count_unreadable(object);
                 }
                 WatchUpdate::Relisted(relist) => {
+                    self.status.update_unreadable(|objects| objects.note_relist(&relist));
                     let before = EngineMessage::Facts { changes: std::mem::take(&mut changes), block: None };
                     for message in [before, EngineMessage::Relist(relist)] {
                         if self.engine.send(message).await.is_err() {
@@ -284,6 +285,7 @@ impl ClusterForwarder {
             ClusterEvent::NamespaceForgotten(namespace) => self.status.forget_namespace(namespace),
             _ => {}
         }
+        self.status.update_unreadable(|objects| objects.note_event(&event));
         match ClusterChange::from_event(event, &self.istio) {
             Ok(change) => change.inspect(|change| {
                 change.log_unread_values();
@@ -291,7 +293,7 @@ impl ClusterForwarder {
             }),
             Err(error) => {
                 warn!("facts: {error}; its previous version stays in use");
-                self.status.count_unreadable(error.object.kind.fact_kind());
+                self.status.count_unreadable(error.object);
                 None
             }
         }

@@ -398,7 +398,7 @@ pub(super) struct RecordSinks {
     to_cluster: ToCluster,
     status: Arc<DaemonStatus>,
     inventory: SharedInventory,
-    /// The client workloads for which the inventory has no example pod yet, each with the name of one of its pods.
+    /// The client workloads for which the inventory needs a current example pod, each with the name of one of its pods.
     /// `remember_clients` looks these pods up, and stores them in the inventory.
     new_clients: Vec<(Peer, ObjectKey)>,
     aggregator: FlowAggregator,

@@ -2,6 +2,7 @@
 
 mod mesh;
 mod optional_kinds;
+mod unreadable;
 
 use crate::lifecycle::{Readiness, ReadinessBlock};
 use crate::sink::RecordHub;
@@ -26,11 +27,12 @@ use tracer_istio::mesh::facts::{ControlPlane, Delta, Kind};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Ktime;
 use tracer_kube::watch::{ActivityByKind, WatchActivity, WatchScope, WatchState, WatchedCollection};
-use tracer_objects::ObjectKind;
+use tracer_objects::{ObjectKind, ObjectRef};
 use tracer_probes::{BlindMount, EventCounts, EventKind, FieldStatus, HookState, HookStatus};
 use tracer_system::clock::{self, Epoch};
 use tracer_system::process::ProcessUsage;
 use tracing::{info, warn};
+use unreadable::UnreadableObjects;
 
 /// The state that all parts of the daemon share.
 #[derive(Debug)]
@@ -83,8 +85,7 @@ struct StatusData {
     unenforced: Option<UnenforcedPolicies>,
     watched: BTreeMap<WatchedCollection, WatchState>,
     kubernetes_events: Option<KubernetesEventCounts>,
-    /// The number of objects that could not be read at all.
-    unreadable: BTreeMap<Kind, u64>,
+    unreadable: UnreadableObjects,
 }
 
 #[derive(Debug)]
@@ -329,14 +330,17 @@ impl DaemonStatus {
         self.with_state(|state| state.watched.retain(|watched, _| watched.scope != scope));
     }
 
-    /// Counts an object of this kind that could not be read.
-    pub(super) fn count_unreadable(&self, kind: Kind) {
-        let count = self.with_state(|state| {
-            let count = state.unreadable.entry(kind).or_default();
-            *count += 1;
-            *count
+    /// Counts an object that could not be read.
+    pub(super) fn count_unreadable(&self, object: ObjectRef) {
+        let kind = object.kind.fact_kind();
+        self.update_unreadable(|objects| {
+            objects.add(object);
+            self.metrics.set_unreadable(kind, objects.count_total(kind));
         });
-        self.metrics.set_unreadable(kind, count);
+    }
+
+    pub(super) fn update_unreadable(&self, update: impl FnOnce(&mut UnreadableObjects)) {
+        self.with_state(|state| update(&mut state.unreadable));
     }
 
     /// Counts a Kubernetes Event. If it could not be written, `written` is an `Err` with the reason.
@@ -440,7 +444,8 @@ impl DaemonStatus {
                     state: worst.map(|(_, state)| state.code().to_owned()),
                     why: worst.and_then(|(watched, state)| describe_problem(watched, state)),
                     heard_seconds: heard(kind),
-                    malformed: state.unreadable.get(&kind).copied().unwrap_or_default(),
+                    malformed: state.unreadable.count_total(kind),
+                    unreadable: Some(state.unreadable.count_current(kind)),
                     partly_read: known.map_or(0, |known| known.unread as u64),
                     unread: known.map(|known| known.unread_first.clone()).unwrap_or_default(),
                     commands: Vec::new(),

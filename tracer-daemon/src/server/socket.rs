@@ -27,11 +27,11 @@ use tokio::time::timeout;
 use tracer_api::{
     Backlog, CallLookup, Calls, FailedCall, JsonLine, NameQuery, ObserveRequest, Refusal, Request, SearchTexts, Status,
 };
-use tracer_engine::record::VerdictScope;
+use tracer_engine::record::{FlowRecord, VerdictScope};
 use tracer_istio::verdict::Class;
 use tracer_recording::inventory::SharedInventory;
 use tracer_recording::inventory::file::InventoryLines;
-use tracer_recording::output::OutputRecord;
+use tracer_recording::output::{OutputRecord, Retention};
 use tracer_system::clock;
 use tracing::{debug, info, warn};
 
@@ -179,7 +179,10 @@ async fn answer(
         Request::Status => send(write, (state.status)().to_line().as_bytes()).await,
         Request::Connections => send_inventory(write, state).await,
         Request::Explain(id) => {
-            let answer = match state.hub.find(&id, |record| record.scope == VerdictScope::Failure) {
+            let is_failure = |record: &FlowRecord| {
+                record.scope == VerdictScope::Failure && Retention::of(record) == Retention::Failure
+            };
+            let answer = match state.hub.find(&id, is_failure) {
                 Ok(record) => (state.ask)(EngineQuestion::Explain(record)).await,
                 Err(refusal) => Some(refusal.to_line()),
             };

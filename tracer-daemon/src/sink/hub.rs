@@ -2,31 +2,34 @@
 //!
 //! Both use a limited amount of memory. The backlog keeps `BACKLOG` records. If a reader falls more than `LAG` records
 //! behind, it misses its oldest unread records. Failures and rejected flows are also kept in a second backlog, from
-//! which healthy traffic cannot evict them.
+//! which healthy traffic cannot evict them. Gaps have a third one.
 //!
 //! The journal's folds are here too. The backlog and the readers get each flow at once, whereas a search returns the
 //! folds of the journal and those that are still open. One lock thus lets a reader see each flow exactly once.
 
 use super::journal::{JournalFiles, RecordSearch};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::broadcast::{self, Receiver, Sender};
-use tracer_api::{JsonLine, Loss, Origin, Refusal, SearchTexts};
+use tracer_api::{JsonLine, Loss, Origin, Outage, OutageCause, Refusal, SearchTexts};
 use tracer_engine::record::FlowRecord;
 use tracer_istio::net::Ktime;
 use tracer_recording::fair::{FairStore, RecordOwner};
 use tracer_recording::fold::RecordFolder;
-use tracer_recording::output::OutputRecord;
+use tracer_recording::output::{OutputRecord, Retention};
 use tracer_system::clock;
 
 /// The number of records in the backlog.
 const BACKLOG: usize = 2048;
-/// The number of records in the backlog of failures.
+/// The number of records in the backlog of failures, and in that of gaps.
 const FAILURES: usize = 2048;
-/// The number of records in `HubState::returned`. It exceeds the number of groups.
+/// A full backlog evicts records of this age first. Otherwise, the single records of pods that ended long ago, such as
+/// those of a CronJob, would leave each running pod room for only one.
+const STALE: SignedDuration = SignedDuration::from_hours(1);
+/// The number of records in `HubState::returned`. It is at least the number of groups.
 const RETURNED: usize = 1024;
 /// The maximum number of records by which a reader may be behind.
 const LAG: usize = 2048;
@@ -49,6 +52,9 @@ pub struct RecordHub {
 struct HubState {
     backlog: RecentRecords,
     failures: RecentRecords,
+    gaps: RecentRecords,
+    /// The time of the records that `gaps` has evicted.
+    evicted_gaps: Option<Outage>,
     folds: Option<JournalFolds>,
     /// The problems that wait in the aggregator's groups.
     waiting: Vec<Arc<OutputRecord>>,
@@ -85,9 +91,18 @@ impl RecordHub {
     /// Returns a hub whose searches include these files.
     pub fn with_journal(origin: Arc<Origin>, journal: JournalFiles) -> Arc<Self> {
         let (sender, _) = broadcast::channel(LAG);
-        let (backlog, failures) = (RecentRecords::new(BACKLOG), RecentRecords::new(FAILURES));
+        let [backlog, failures, gaps] = [BACKLOG, FAILURES, FAILURES].map(RecentRecords::new);
         let (waiting, returned) = Default::default();
-        let state = Mutex::new(HubState { backlog, failures, folds: None, waiting, returned, sender: Some(sender) });
+        let state = Mutex::new(HubState {
+            backlog,
+            failures,
+            gaps,
+            evicted_gaps: None,
+            folds: None,
+            waiting,
+            returned,
+            sender: Some(sender),
+        });
         Arc::new(Self {
             state,
             origin,
@@ -129,8 +144,14 @@ impl RecordHub {
         }
         for record in batch {
             state.backlog.push(record);
-            if record.is_kept_apart() {
-                state.failures.push(record);
+            match record.retention() {
+                Retention::Flow => {}
+                Retention::Failure => drop(state.failures.push(record)),
+                Retention::Gap => {
+                    if let Some(evicted) = state.gaps.push(record) {
+                        evicted.to_outage(OutageCause::GapsEvicted).add_to(&mut state.evicted_gaps);
+                    }
+                }
             }
             if let Some(sender) = &state.sender {
                 // An error means that there are no readers.
@@ -166,7 +187,7 @@ impl RecordHub {
         self.lock().sender = None;
     }
 
-    /// Searches both backlogs for the flow with this `id`. Returns the latest record that `is_preferred` selects, and
+    /// Searches the backlogs for the flow with this `id`. Returns the latest record that `is_preferred` selects, and
     /// otherwise the latest of all its records.
     pub fn find(&self, id: &str, is_preferred: impl Fn(&FlowRecord) -> bool) -> Result<Arc<OutputRecord>, Refusal> {
         let refused = |error: String| Refusal { error };
@@ -179,7 +200,7 @@ impl RecordHub {
         let state = self.lock();
         let latest = |is_wanted: &dyn Fn(&FlowRecord) -> bool| {
             let records = state.backlog.records.iter().rev().chain(state.failures.records.iter().rev());
-            let mut records = records.chain(&state.returned);
+            let mut records = records.chain(state.gaps.records.iter().rev()).chain(&state.returned);
             records.find(|record| record.flow().is_some_and(|record| record.id == flow && is_wanted(record))).cloned()
         };
         latest(&is_preferred)
@@ -211,7 +232,7 @@ impl RecordHub {
         (state.backlog.records.iter().cloned().collect(), state.sender.as_ref().map(Sender::subscribe))
     }
 
-    /// Like `subscribe`, but begins a search for the records since a time, in the journals and in both backlogs. This
+    /// Like `subscribe`, but begins a search for the records since a time, in the journals and in the backlogs. This
     /// method reads files, so it blocks. A reader that `is_following` gets the waiting problems only from the receiver.
     pub fn search(
         &self,
@@ -224,27 +245,29 @@ impl RecordHub {
         // The files are opened next, so the receiver gets none of their lines again. The records that still wait for
         // the journal are in memory.
         let search = self.journal.search(since, texts);
-        let folds_apply = self.journal.journal_since().is_some();
+        let journal_since = self.journal.journal_since();
         let mut state = self.lock();
         let waiting = if is_following { Vec::new() } else { state.waiting.clone() };
         for record in &waiting {
             state.returned.truncate(RETURNED - 1);
             state.returned.push_front(Arc::clone(record));
         }
-        let folds = state.folds.as_ref().filter(|_| folds_apply);
+        let folds = state.folds.as_ref().filter(|_| journal_since.is_some());
         let mut records: Vec<_> = match folds {
             Some(folds) => folds.emitted.iter().cloned().chain(folds.folder.copy_waiting()).collect(),
             // The files have the records of earlier daemons, possibly with other bytes than the copies in the backlog.
             None => state.backlog.records.iter().filter(|record| !record.is_from_journal()).cloned().collect(),
         };
-        records.extend(state.failures.records.iter().cloned().chain(waiting));
+        records.extend(state.failures.records.iter().chain(state.gaps.records.iter()).cloned().chain(waiting));
+        let gaps = self.journal.earlier_gaps().into_iter().chain(state.evicted_gaps.clone());
+        let evicted_gaps = gaps.filter_map(|gaps| gaps.to_evicted_gaps(journal_since.unwrap_or(Timestamp::MAX)));
         // The backlog makes up for what the journal has lost, as long as it has evicted none of that.
         let complete_since = state.backlog.evicted.unwrap_or(self.origin.started);
         let unwritten = unwritten.filter(|outage| folds.is_some() || outage.since <= complete_since);
         let receiver = state.sender.as_ref().map(Sender::subscribe);
         drop(state);
-        let notice = unwritten.map(|outage| outage.to_line());
-        (search.with_backlog(records.iter().map(|record| record.line()).chain(&notice)), receiver)
+        let notices: Vec<_> = evicted_gaps.chain(unwritten).map(|outage| outage.to_line()).collect();
+        (search.with_backlog(records.iter().map(|record| record.line()).chain(&notices)), receiver)
     }
 
     /// Returns a notice that a reader has missed this many records, and adds the number to `self.skipped`. A notice of
@@ -269,9 +292,14 @@ impl RecentRecords {
         Self { records: FairStore::new(capacity), evicted: None }
     }
 
-    fn push(&mut self, record: &Arc<OutputRecord>) {
-        let (_, evicted) = self.records.push(record.owner(), Arc::clone(record));
-        self.evicted = self.evicted.max(evicted.map(|evicted| evicted.time()));
+    /// Adds a record, and returns the one that it evicts.
+    fn push(&mut self, record: &Arc<OutputRecord>) -> Option<Arc<OutputRecord>> {
+        let is_stale = |oldest: &Arc<OutputRecord>| record.time().duration_since(oldest.time()) > STALE;
+        let has_stale = self.records.is_full() && self.records.iter().next().is_some_and(is_stale);
+        let stale = if has_stale { self.records.pop_oldest() } else { None };
+        let evicted = self.records.push(record.owner(), Arc::clone(record)).1.or(stale)?;
+        self.evicted = self.evicted.max(Some(evicted.time()));
+        Some(evicted)
     }
 }
 

@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
-use tracer_api::{JsonLine, Line, Outage, OutageCause};
+use tracer_api::{JsonLine, Line, Loss, Outage, OutageCause};
 use tracer_istio::net::Name;
 use tracer_recording::journal::{failure_journal, predecessor};
 use tracer_recording::output::OutputRecord;
@@ -69,6 +69,10 @@ pub struct JournalCounts {
     unwritten: Mutex<Option<Outage>>,
     progress: Mutex<Option<JournalProgress>>,
     restarts: OnceLock<Vec<Outage>>,
+    /// The time from the first record of a gap to the last one, with those of earlier daemons.
+    gaps: Mutex<Option<Outage>>,
+    /// The part of `gaps` that earlier daemons wrote.
+    earlier_gaps: OnceLock<Outage>,
 }
 
 impl JournalCounts {
@@ -86,10 +90,16 @@ impl JournalCounts {
     }
 
     fn add_unwritten(&self, outage: Outage) {
-        match &mut *self.unwritten.lock().unwrap_or_else(PoisonError::into_inner) {
-            Some(known) => known.join(&outage),
-            none => *none = Some(outage),
-        }
+        outage.add_to(&mut self.unwritten.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
+    fn gaps(&self) -> Option<Outage> {
+        self.gaps.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn add_gaps(&self, time: Outage) {
+        // Older readers ignore a notice that counts nothing.
+        Outage { lost: Loss::default(), ..time }.add_to(&mut self.gaps.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
     /// Subtracts the counts of a notice that was written. The queue may have added more meanwhile.
@@ -191,11 +201,15 @@ impl Journal {
             return;
         };
         for notice in notices {
+            if notice.cause == OutageCause::GapsWritten {
+                self.counts.add_gaps(self.counts.earlier_gaps.get_or_init(|| notice).clone());
+                continue;
+            }
             warn!("the journal {} lacks records of the previous daemon from {:.0} on", self.target, notice.since);
             self.failures.iter_mut().for_each(|failures| failures.write_or_keep(&notice));
             self.write_or_keep(&notice);
         }
-        state.update(JournalProgress { time: now, held_since: Some(now), folded_since: None }, self.counts.unwritten());
+        state.update(JournalProgress { time: now, held_since: Some(now), folded_since: None }, &self.counts);
         self.counts.restarts.get_or_init(|| state.restarts.clone());
         (self.state, self.longest_verdict) = (Some(state), stall_deadline.saturating_add(VERDICT_MARGIN));
     }

@@ -5,25 +5,27 @@
 //!
 //! The engine's thread puts records and summaries into a queue. The thread "export" encodes and compresses them in
 //! batches. The batches wait in a second queue, from which a task delivers them. Both queues are bounded, and the
-//! engine never waits for them. If records are lost, the collector gets a notice with their number.
+//! engine never waits for them. If records are lost, the collector gets a notice with their number and time.
 
 mod delivery;
 mod log_record;
 mod summary;
 
+use super::queue::{Queued, SinkQueue};
 use crate::config::{OtlpConfig, OtlpConfigError};
 use delivery::{BatchContent, BatchQueue, Delivery};
+use jiff::Timestamp;
 use log_record::{BatchEncoder, to_log_record};
 use opentelemetry_proto::tonic::logs::v1::LogRecord;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle as Thread};
 use std::time::Duration;
 use summary::FlowSummaries;
 use tokio::task::JoinHandle as Task;
-use tracer_api::{ExportStatus, Loss, Origin};
+use tracer_api::{ExportStatus, Loss, Origin, Outage, OutageCause};
 use tracer_engine::record::{FlowRecord, VerdictScope};
 use tracer_istio::net::Ktime;
 use tracer_istio::verdict::Class;
@@ -31,9 +33,6 @@ use tracer_recording::output::OutputRecord;
 use tracer_system::clock::Epoch;
 use tracing::warn;
 
-/// The number of records that may wait in the queue of the thread "export". The queue must be this large because the
-/// summaries of an interval (by default a minute) all enter it at once.
-const WAITING: usize = 4096;
 /// The number of records in a batch.
 const BATCH: usize = 256;
 /// The longest time that a record waits for its batch to fill up.
@@ -44,7 +43,7 @@ const LAST_DELIVERY: Duration = Duration::from_millis(1500);
 /// The part of the export that runs on the engine's thread. It never blocks.
 #[derive(Debug)]
 pub struct RecordExporter {
-    sender: SyncSender<ExportMessage>,
+    sender: SinkQueue<ExportMessage>,
     /// Flows of these classes are exported one by one.
     full: Vec<Class>,
     summaries: FlowSummaries,
@@ -70,12 +69,20 @@ pub struct ExportCounts {
     /// Records that wait in batches.
     waiting: AtomicU64,
     /// Lost records that the next notice will report.
-    unreported: AtomicU64,
+    unreported: Mutex<RecordSpan>,
     /// Why the last delivery failed.
     error: Mutex<Option<String>>,
 }
 
-#[derive(Debug)]
+/// A number of records, and the time that they are about.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct RecordSpan {
+    count: u64,
+    since: Timestamp,
+    until: Timestamp,
+}
+
+#[derive(Clone, Debug)]
 enum ExportMessage {
     Record(Arc<OutputRecord>),
     Summary(Arc<OutputRecord>),
@@ -88,14 +95,13 @@ pub fn start(config: OtlpConfig, origin: &Arc<Origin>) -> io::Result<(RecordExpo
     let OtlpConfig { collector, resource, full, summary_interval, queue_size } = config;
     let counts = Arc::new(ExportCounts { collector: collector.url.to_string(), ..ExportCounts::default() });
     let queue = Arc::new(BatchQueue::new(queue_size, Arc::clone(&counts)));
-    let (sender, receiver) = sync_channel(WAITING);
+    let (sender, receiver) = SinkQueue::new();
     let mut batches = BatchBuilder {
         encoder: BatchEncoder::new(&resource, origin),
         origin: Arc::clone(origin),
         queue: Arc::clone(&queue),
         counts: Arc::clone(&counts),
-        records: Vec::new(),
-        summaries: Vec::new(),
+        open: Default::default(),
     };
     let encoding = thread::Builder::new().name("export".to_owned()).spawn(move || batches.run(&receiver))?;
     let delivery = Delivery::new(collector, Arc::clone(&queue), Arc::clone(&counts));
@@ -121,7 +127,7 @@ impl RecordExporter {
     /// Exports a record. Ignores the records of flows that belong in a summary, because `count_flow` handles those.
     pub fn push(&mut self, record: &Arc<OutputRecord>) {
         if record.flow().is_none_or(|flow| self.is_full(flow)) {
-            self.send(ExportMessage::Record(Arc::clone(record)));
+            self.send(&ExportMessage::Record(Arc::clone(record)));
         }
     }
 
@@ -134,13 +140,13 @@ impl RecordExporter {
         if self.summaries.is_due(now) {
             self.export_summaries(origin, epoch);
         }
-        self.send(ExportMessage::Flush);
+        self.send(&ExportMessage::Flush);
     }
 
     /// Exports all summaries.
     pub fn export_summaries(&mut self, origin: &Arc<Origin>, epoch: Epoch) {
         for (flow, repeated) in self.summaries.take_all() {
-            self.send(ExportMessage::Summary(OutputRecord::from_flow(flow, repeated, origin, epoch)));
+            self.send(&ExportMessage::Summary(OutputRecord::from_flow(flow, repeated, origin, epoch)));
         }
     }
 
@@ -163,11 +169,15 @@ impl RecordExporter {
         self.full.contains(&flow.verdict.class) || revised.is_some_and(|class| self.full.contains(&class))
     }
 
-    fn send(&self, message: ExportMessage) {
-        match self.sender.try_send(message) {
-            Ok(())
-            | Err(TrySendError::Full(ExportMessage::Flush) | TrySendError::Disconnected(ExportMessage::Flush)) => {}
-            Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => self.counts.add_lost(1),
+    fn send(&self, message: &ExportMessage) {
+        let record = match message {
+            ExportMessage::Record(record) | ExportMessage::Summary(record) => Some(record),
+            ExportMessage::Flush => None,
+        };
+        if self.sender.try_send(message.clone(), record.is_some_and(|record| record.is_kept_apart())).is_err()
+            && let Some(record) = record
+        {
+            self.counts.add_lost(RecordSpan::of(record));
         }
     }
 }
@@ -219,9 +229,13 @@ impl ExportCounts {
         self.lost.load(Relaxed)
     }
 
-    fn add_lost(&self, records: u64) {
-        self.lost.fetch_add(records, Relaxed);
-        self.unreported.fetch_add(records, Relaxed);
+    fn add_lost(&self, records: RecordSpan) {
+        self.lost.fetch_add(records.count, Relaxed);
+        self.add_unreported(records);
+    }
+
+    fn add_unreported(&self, records: RecordSpan) {
+        self.unreported.lock().unwrap_or_else(PoisonError::into_inner).join(records);
     }
 
     /// Stores the error of the last delivery, or `None` if it succeeded. Returns the previous error.
@@ -230,53 +244,74 @@ impl ExportCounts {
     }
 }
 
-/// Combines records into batches. Summaries go into batches of their own, so that a full `BatchQueue` can evict
-/// summaries before other records.
+impl RecordSpan {
+    fn of(record: &OutputRecord) -> Self {
+        let Outage { since, time, .. } = record.to_outage(OutageCause::Unexported);
+        Self { count: 1, since, until: time }
+    }
+
+    fn join(&mut self, Self { count, since, until }: Self) {
+        *self = Self { count: self.count + count, since: self.since.min(since), until: self.until.max(until) };
+    }
+}
+
+impl Default for RecordSpan {
+    fn default() -> Self {
+        Self { count: 0, since: Timestamp::MAX, until: Timestamp::MIN }
+    }
+}
+
+/// Combines records into batches. Each `BatchContent` has batches of its own, so that a full `BatchQueue` can evict the
+/// less important ones.
 struct BatchBuilder {
     encoder: BatchEncoder,
     origin: Arc<Origin>,
     queue: Arc<BatchQueue>,
     counts: Arc<ExportCounts>,
-    records: Vec<LogRecord>,
-    summaries: Vec<LogRecord>,
+    /// The next batch of each `BatchContent`.
+    open: [(Vec<LogRecord>, RecordSpan); 3],
 }
 
 impl BatchBuilder {
-    fn run(&mut self, messages: &Receiver<ExportMessage>) {
-        while let Ok(message) = messages.recv() {
+    fn run(&mut self, messages: &Receiver<Queued<ExportMessage>>) {
+        while let Ok(Queued { message, .. }) = messages.recv() {
             self.handle(message);
         }
         self.handle(ExportMessage::Flush);
     }
 
     fn handle(&mut self, message: ExportMessage) {
-        let is_flush = matches!(message, ExportMessage::Flush);
-        match message {
-            ExportMessage::Record(record) => self.records.push(to_log_record(&record)),
-            ExportMessage::Summary(record) => self.summaries.push(to_log_record(&record)),
-            ExportMessage::Flush => {}
-        }
-        for content in [BatchContent::Records, BatchContent::Summaries] {
-            let records = match content {
-                BatchContent::Records => &mut self.records,
-                BatchContent::Summaries => &mut self.summaries,
-            };
-            if records.len() >= BATCH || (is_flush && !records.is_empty()) {
-                let records = std::mem::take(records);
-                self.add_batch(content, records);
+        let (content, record) = match message {
+            ExportMessage::Record(record) if record.is_kept_apart() => (BatchContent::Failures, record),
+            ExportMessage::Record(record) => (BatchContent::Records, record),
+            ExportMessage::Summary(record) => (BatchContent::Summaries, record),
+            ExportMessage::Flush => {
+                for content in [BatchContent::Records, BatchContent::Failures, BatchContent::Summaries] {
+                    self.add_batch(content);
+                }
+                return;
             }
+        };
+        let (records, span) = &mut self.open[content as usize];
+        records.push(to_log_record(&record));
+        span.join(RecordSpan::of(&record));
+        if records.len() >= BATCH {
+            self.add_batch(content);
         }
     }
 
     /// Adds a batch to the queue. If earlier records were lost, the batch also gets a notice of the loss.
-    fn add_batch(&mut self, content: BatchContent, mut records: Vec<LogRecord>) {
-        let count = records.len() as u64;
-        let lost = self.counts.unreported.swap(0, Relaxed);
-        if lost > 0 {
-            let time = records.first().map_or(0, |record| record.time_unix_nano);
-            records.push(log_record::loss_notice(time, Loss { events: 0, records: lost }, &self.origin));
+    fn add_batch(&mut self, content: BatchContent) {
+        let (mut records, span) = std::mem::take(&mut self.open[content as usize]);
+        if records.is_empty() {
+            return;
         }
-        self.queue.push(self.encoder.encode(content, records, count, lost));
+        let lost = std::mem::take(&mut *self.counts.unreported.lock().unwrap_or_else(PoisonError::into_inner));
+        if lost.count > 0 {
+            let time = Outage::new(OutageCause::Unexported, &self.origin.node, lost.since, lost.until);
+            records.push(log_record::loss_notice(&Outage { lost: Loss { events: 0, records: lost.count }, ..time }));
+        }
+        self.queue.push(self.encoder.encode(content, records, span, lost));
     }
 }
 

@@ -1,6 +1,6 @@
 //! Tests how failures are counted, combined and distinguished from flows.
 
-use crate::sample::{application_error, epoch, failure, healthy, key, origin, pod, rejected};
+use crate::sample::{application_error, epoch, failure, gap, healthy, key, origin, pod, rejected};
 use jiff::Timestamp;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +37,7 @@ fn a_flood_keeps_exact_counts_and_delays_no_other_failure() {
                 aggregator.take_failure(sent_by("flood", second, record), emit);
             }
             aggregator.take_flow(sent_by("busy", second, healthy()), emit);
+            aggregator.take_failure(sent_by("busy", second, gap()), emit);
         }
         for _ in 0..2 {
             aggregator.take_failure(sent_by("busy", second, failure(5)), emit);

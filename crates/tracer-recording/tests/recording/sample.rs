@@ -11,6 +11,7 @@ use tracer_engine::record::{
     LegKind, LegRecord, Party, PodIdentity, Reporter, ResetBy, SeenFrom, Simulation, Traffic, VerdictScope,
 };
 use tracer_engine::socket::Handshake;
+use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::{ObjectKey, Workload};
 use tracer_istio::net::{Endpoint, Ktime};
 use tracer_istio::verdict::{Basis, Cause, Class, Reason, Security, Symptom, Verdict};
@@ -133,4 +134,11 @@ pub(crate) fn application_error(count: u64) -> FlowRecord {
     let written_by = Some(Component::Application);
     let failure = failure.map(|failure| Failure { status: Some(500), response_flag: None, written_by, ..*failure });
     FlowRecord { scope, failure: failure.map(Box::new), symptom: Some(Symptom::ApplicationError), ..healthy() }
+}
+
+/// Returns the record of a working gRPC connection whose statuses cannot be read.
+pub(crate) fn gap() -> FlowRecord {
+    let FlowRecord { scope, failure, .. } = application_error(0);
+    let failure = failure.map(|failure| Failure { gap: Some(GapKind::GrpcStatus), status: None, ..*failure });
+    FlowRecord { scope, failure: failure.map(Box::new), ..healthy() }
 }

@@ -210,6 +210,66 @@ fn reads_the_failure_journal_without_duplicates() {
     );
 }
 
+fn outage(cause: &str, since: u32, until: u32, records: u64) -> String {
+    format!(r#"{},"since":"{}","cause":"{cause}"}}"#, lost(until, 0, records).strip_suffix('}').unwrap(), time(since))
+}
+
+#[test]
+fn a_time_with_only_the_failure_journal_is_clear_only_if_it_had_no_gaps() {
+    let stopped = outage("stopped", 400, 400, 0);
+    let with_gaps = |since, until| vec![outage("gaps-written", since, until, 0), stopped.clone()];
+    for (state, since, has_gap) in [
+        (vec![stopped.clone()], 20, false),
+        (with_gaps(50, 390), 20, true),
+        (with_gaps(50, 390), 320, false),
+        (with_gaps(50, 60), 70, false),
+        (with_gaps(350, 390), 20, false),
+        (vec![], 20, true),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("flows.jsonl");
+        let healthy: Vec<_> = (300..=400).map(|second| record(&Flow { second, ..ROUTED })).collect();
+        fs::write(&path, join_lines(&healthy)).unwrap();
+        fs::write(dir.path().join("flows.jsonl.failures"), join_lines(&[failure(&RACE, 1, |_| ())])).unwrap();
+        if !state.is_empty() {
+            fs::write(dir.path().join("flows.jsonl.state"), join_lines(&state)).unwrap();
+        }
+        for name in ["why", "observe"] {
+            let output = run(&[name, "--since", &time(since), "--fail-on", "rejected"], &path);
+            let text = String::from_utf8_lossy(&output.stdout).into_owned() + &stderr(&output);
+            let found = (text.contains("the failures are kept"), output.status.code());
+            assert_eq!(found, (has_gap, Some(has_gap.into())), "{name} {since} {state:?}: {text}");
+        }
+    }
+}
+
+#[test]
+fn a_loss_of_a_daemon_is_a_gap_only_of_its_own_time() {
+    let facts = |unreadable: Value| json!([{"kind": "Pod", "objects": 3, "synced": true, "age_seconds": 9, "malformed": 5, "unreadable": unreadable}]);
+    // The question is about the seconds 10 to 40, and the daemon's clock shows 100.
+    for (key, value, notice, wanted) in [
+        ("facts", facts(json!(0)), None, None),
+        ("facts", facts(json!(1)), None, Some("facts")),
+        ("facts", facts(Value::Null), None, Some("facts")),
+        ("behind_seconds", json!(9), None, None),
+        ("behind_seconds", json!(50), None, Some("events-lost")),
+        ("ready", json!(true), Some(outage("gaps-evicted", 50, 60, 1)), None),
+        ("ready", json!(true), Some(outage("gaps-evicted", 5, 60, 1)), Some("window")),
+        ("ready", json!(true), Some(outage("unexported", 5, 60, 1)), Some("records-lost")),
+    ] {
+        let mut status = status();
+        status[key] = value;
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("flows.sock");
+        let lines = [status.to_string(), record(&Flow { second: 20, ..ROUTED })].into_iter().chain(notice);
+        let server = serve(&path, vec![join_lines(&lines.chain([lost(100, 0, 0)]).collect::<Vec<_>>())]);
+        let args = ["--since", &time(10), "--until", &time(40), "-o", "json", "--socket", path.to_str().unwrap()];
+        let answer = answer(&command(&args).output().unwrap());
+        server.join().unwrap();
+        assert_eq!(answer["gaps"][0]["code"].as_str(), wanted, "{answer}");
+    }
+}
+
 #[test]
 fn observe_and_explain_show_a_failure() {
     let file = journal(&[record(&ROUTED), failure(&RACE, 62, add_patch), failure(&RACE, 60, report_by_server)]);

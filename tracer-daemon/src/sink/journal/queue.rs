@@ -2,23 +2,22 @@
 
 use super::state::JournalProgress;
 use super::{Journal, JournalCounts, StdoutClosed};
+use crate::sink::queue::{CAPACITY, Queued, SinkQueue};
 use jiff::Timestamp;
 use std::io;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, TrySendError};
 use std::sync::{Arc, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use tracer_api::OutageCause;
 use tracer_istio::net::Ktime;
-use tracer_recording::output::OutputRecord;
+use tracer_recording::output::{OutputRecord, Retention};
 use tracer_system::clock::Epoch;
 
 /// The interval at which the state file is updated, and at which a notice is tried again.
 const STATE_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum number of records in `JournalQueue`. A busy node produces that many in a second. A full queue takes a
-/// few MB.
-const WAITING: usize = 4096;
+
 /// The maximum number of records that are written at once.
 const BATCH: usize = 512;
 
@@ -26,7 +25,7 @@ const BATCH: usize = 512;
 /// lost, and the journal later gets a notice with the number of lost records.
 #[derive(Debug)]
 pub struct JournalQueue {
-    sender: SyncSender<Arc<OutputRecord>>,
+    sender: SinkQueue<Arc<OutputRecord>>,
     counts: Arc<JournalCounts>,
     cause: OutageCause,
     longest_verdict: Duration,
@@ -57,7 +56,7 @@ impl Journal {
         name: &str,
         on_end: impl FnOnce(Result<(), StdoutClosed>) + Send + 'static,
     ) -> io::Result<(JournalQueue, JoinHandle<()>)> {
-        let (sender, receiver) = sync_channel(WAITING);
+        let (sender, receiver) = SinkQueue::new();
         let queue = JournalQueue {
             sender,
             counts: self.counts(),
@@ -77,10 +76,13 @@ impl JournalQueue {
         if let Some(failures) = self.failures.as_mut().filter(|_| record.is_kept_apart()) {
             failures.push(record);
         }
-        match self.sender.try_send(Arc::clone(record)) {
+        if record.retention() == Retention::Gap {
+            self.counts.add_gaps(record.to_outage(OutageCause::GapsWritten));
+        }
+        match self.sender.try_send(Arc::clone(record), record.is_kept_apart()) {
             // `Disconnected` means that the reader of stdout is gone. The daemon is about to stop.
-            Ok(()) | Err(TrySendError::Disconnected(_)) => {}
-            Err(TrySendError::Full(_)) => {
+            Ok(()) | Err(TrySendError::Disconnected(())) => {}
+            Err(TrySendError::Full(())) => {
                 self.counts.add_unwritten(record.to_outage(self.cause));
                 self.counts.lost.fetch_add(1, Ordering::Relaxed);
             }
@@ -111,7 +113,7 @@ impl JournalQueue {
     /// Adds the last folds, and notes that the daemon holds no other records. The folds may be more than the queue
     /// takes, so this method waits for the disk.
     pub fn finish(self, folds: Vec<Arc<OutputRecord>>, time: Timestamp) {
-        if folds.into_iter().all(|record| self.sender.send(record).is_ok()) {
+        if folds.into_iter().all(|record| self.sender.send(record)) {
             self.set_progress(JournalProgress { time, held_since: None, folded_since: None });
         }
     }
@@ -121,14 +123,14 @@ impl JournalQueue {
     }
 }
 
-fn write_batches(mut journal: Journal, receiver: &Receiver<Arc<OutputRecord>>) -> Result<(), StdoutClosed> {
+fn write_batches(mut journal: Journal, receiver: &Receiver<Queued<Arc<OutputRecord>>>) -> Result<(), StdoutClosed> {
     let mut batch = Vec::with_capacity(BATCH);
     loop {
         let first = receiver.recv_timeout(STATE_INTERVAL);
         let has_ended = matches!(first, Err(RecvTimeoutError::Disconnected));
         // The progress is read before the queue, so the state file never claims a record that still waits there.
         let progress = *journal.counts.progress.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut records = first.into_iter().chain(receiver.try_iter().take(WAITING));
+        let mut records = first.into_iter().chain(receiver.try_iter().take(CAPACITY)).map(|queued| queued.message);
         loop {
             batch.extend(records.by_ref().take(BATCH));
             journal.write_notice()?;
@@ -139,7 +141,7 @@ fn write_batches(mut journal: Journal, receiver: &Receiver<Arc<OutputRecord>>) -
             batch.clear();
         }
         if let Some((state, progress)) = journal.state.as_mut().zip(progress) {
-            state.update(progress, journal.counts.unwritten());
+            state.update(progress, &journal.counts);
         }
         if has_ended {
             return Ok(());

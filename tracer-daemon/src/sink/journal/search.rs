@@ -111,6 +111,11 @@ impl JournalFiles {
         self.journal.as_ref().and_then(|(_, counts)| counts.unwritten())
     }
 
+    /// Returns the time in which earlier daemons wrote records of gaps.
+    pub fn earlier_gaps(&self) -> Option<Outage> {
+        self.journal.as_ref()?.1.earlier_gaps.get().cloned()
+    }
+
     /// Opens the files. The search ignores lines that are written afterwards.
     pub fn search(&self, since: Timestamp, texts: &SearchTexts) -> RecordSearch {
         let finder = |text: &str| Finder::new(text).into_owned();

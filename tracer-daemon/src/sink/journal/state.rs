@@ -4,6 +4,7 @@
 //! in place. Readers read it with the journal, and the next daemon moves its notices into the journal. The daemon holds
 //! a lock on the file, which shows a reader that the daemon still runs.
 
+use super::JournalCounts;
 use super::search::open_regular;
 use jiff::Timestamp;
 use std::fs::{File, OpenOptions};
@@ -17,7 +18,7 @@ use tracer_system::private_file;
 use tracing::debug;
 
 /// The number of restarts that are kept apart. Older ones are joined, so that the file has room for any node's name.
-const MAX_RESTARTS: usize = 6;
+const MAX_RESTARTS: usize = 5;
 
 /// How far the engine has got. The journal's queue has had all records that the engine has emitted until then.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,11 +42,12 @@ pub(super) struct StateFile {
     began: Timestamp,
     /// The times in which no daemon ran, the oldest first.
     pub(super) restarts: Vec<Outage>,
-    written: Option<(JournalProgress, Option<Outage>)>,
+    written: Option<(JournalProgress, [Option<Outage>; 2])>,
 }
 
 impl StateFile {
-    /// Reads the state of the previous daemon. Also returns the notices that this daemon could not write.
+    /// Reads the state of the previous daemon. Also returns the notices that this daemon could not write, and
+    /// the time of its gaps.
     pub(super) fn resume(journal: &Path, node: &Name, began: Timestamp) -> (Self, Vec<Outage>) {
         let path = state_file(journal);
         let (mut restarts, mut notices) = (Vec::new(), Vec::new());
@@ -63,7 +65,13 @@ impl StateFile {
                 }),
                 OutageCause::Restart => restarts.push(Outage { node: node.clone(), ..outage }),
                 OutageCause::Unwritten => notices.extend((!outage.lost.is_zero()).then_some(outage)),
-                OutageCause::FailuresUnwritten | OutageCause::Killed | OutageCause::Folding | OutageCause::Stopped => {}
+                OutageCause::GapsWritten => notices.push(Outage { node: node.clone(), ..outage }),
+                OutageCause::GapsEvicted
+                | OutageCause::Unexported
+                | OutageCause::FailuresUnwritten
+                | OutageCause::Killed
+                | OutageCause::Folding
+                | OutageCause::Stopped => {}
             }
         }
         while restarts.len() > MAX_RESTARTS {
@@ -74,8 +82,8 @@ impl StateFile {
     }
 
     /// Writes the state if it has changed. If that fails, the earlier state stays, which admits a longer time.
-    pub(super) fn update(&mut self, progress: JournalProgress, unwritten: Option<Outage>) {
-        let state = (progress, unwritten);
+    pub(super) fn update(&mut self, progress: JournalProgress, counts: &JournalCounts) {
+        let state = (progress, [counts.gaps(), counts.unwritten()]);
         if self.written.as_ref() != Some(&state) {
             match self.write(&self.format(progress, state.1.clone())) {
                 Ok(()) => self.written = Some(state),
@@ -87,7 +95,7 @@ impl StateFile {
     fn format(
         &self,
         JournalProgress { time, held_since, folded_since }: JournalProgress,
-        lost: Option<Outage>,
+        notices: [Option<Outage>; 2],
     ) -> String {
         let time = time.max(self.began);
         let until_now = |cause, since: Timestamp| Outage::new(cause, &self.node, since.clamp(self.began, time), time);
@@ -96,7 +104,7 @@ impl StateFile {
             |since| until_now(OutageCause::Unfinished, since.min(folded_since.unwrap_or(since))),
         );
         let folding = folded_since.map(|since| until_now(OutageCause::Folding, since));
-        let outages = self.restarts.iter().cloned().chain(lost).chain(folding).chain([end]);
+        let outages = self.restarts.iter().cloned().chain(notices.into_iter().flatten()).chain(folding).chain([end]);
         let lines: Vec<_> = outages.map(|outage| outage.to_line()).collect();
         format!("{:width$}\n", lines.concat().trim_end(), width = STATE_SIZE - 1)
     }
@@ -123,4 +131,25 @@ fn read_outages(path: &Path) -> io::Result<Vec<Outage>> {
         file.take(STATE_SIZE as u64).read_to_end(&mut text)?;
     }
     Ok(text.split(|byte| *byte == b'\n').filter_map(Outage::from_line).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn joins_old_restarts_and_keeps_its_size() {
+        let (dir, node) = (tempfile::tempdir().unwrap(), Name::from("n".repeat(253)));
+        let (path, time) = (dir.path().join("flows.jsonl"), |second| Timestamp::from_second(second).unwrap());
+        let (counts, lost) = (JournalCounts::default(), Loss { events: u64::MAX, records: u64::MAX });
+        counts.add_gaps(Outage::new(OutageCause::GapsWritten, &node, time(0), time(1)));
+        counts.add_unwritten(Outage { lost, ..Outage::new(OutageCause::Unwritten, &node, time(0), time(1)) });
+        for now in (1..20).map(time) {
+            let progress = JournalProgress { time: now, held_since: Some(now), folded_since: Some(now) };
+            StateFile::resume(&path, &node, now).0.update(progress, &counts);
+        }
+        assert_eq!(state_file(&path).metadata().unwrap().len(), STATE_SIZE as u64);
+        let restarts = StateFile::resume(&path, &node, time(20)).0.restarts;
+        assert_eq!((restarts.len(), restarts[0].since), (MAX_RESTARTS, time(1)));
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! A batch is sent again after a temporary failure (<https://opentelemetry.io/docs/specs/otlp/#failures>).
 
-use super::ExportCounts;
+use super::{ExportCounts, RecordSpan};
 use crate::config::Collector;
 use flate2::read::GzDecoder;
 use http_body_util::{BodyExt, Collected, Full, Limited};
@@ -75,7 +75,7 @@ impl Delivery {
                 Ok(refused) => self.count_delivered(&batch, refused),
                 Err(DeliveryError::Refused { why }) => {
                     self.queue.count_lost(&batch);
-                    self.report_error(&format!("{why}; {} records are lost", batch.records));
+                    self.report_error(&format!("{why}; {} records are lost", batch.records.count));
                 }
                 Err(DeliveryError::Temporary { why, retry_after }) => {
                     self.queue.put_back(batch);
@@ -98,12 +98,12 @@ impl Delivery {
         batch: &Batch,
         ExportLogsPartialSuccess { rejected_log_records, error_message }: ExportLogsPartialSuccess,
     ) {
-        let refused = u64::try_from(rejected_log_records).unwrap_or_default().min(batch.records);
+        let refused = u64::try_from(rejected_log_records).unwrap_or_default().min(batch.records.count);
         self.failures = 0;
-        self.counts.waiting.fetch_sub(batch.records, Relaxed);
-        self.counts.sent.fetch_add(batch.records - refused, Relaxed);
+        self.counts.waiting.fetch_sub(batch.records.count, Relaxed);
+        self.counts.sent.fetch_add(batch.records.count - refused, Relaxed);
         if refused > 0 {
-            self.counts.add_lost(refused);
+            self.counts.add_lost(RecordSpan { count: refused, ..batch.records });
             self.report_error(&format!("the collector refused {refused} records: {}", message(&error_message)));
         } else if self.counts.set_error(None).is_some() {
             info!("the export to {} works again", self.collector.url);
@@ -218,18 +218,20 @@ struct QueueState {
 pub(super) struct Batch {
     pub(super) content: BatchContent,
     pub(super) body: Bytes,
-    pub(super) records: u64,
+    pub(super) records: RecordSpan,
     /// Besides its records, a batch can contain a notice that informs the collector of records that were lost earlier.
-    /// This field is the number of lost records in that notice, or zero if the batch has no notice.
-    pub(super) reported_loss: u64,
+    /// This field has the lost records of that notice, or none if the batch has no notice.
+    pub(super) reported_loss: RecordSpan,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum BatchContent {
-    /// Flows that are exported one by one. By default, these are the `rejected` and `undetermined` ones.
-    Records,
-    /// Summaries of all other flows. They are less important, so a full queue evicts them first.
+    /// Summaries of the flows that are not exported one by one.
     Summaries,
+    /// Gaps, and single flows that are not rejected. By default, these are the `undetermined` ones.
+    Records,
+    /// Failures and rejected flows.
+    Failures,
 }
 
 impl BatchQueue {
@@ -237,10 +239,9 @@ impl BatchQueue {
         Self { state: Mutex::default(), limit, changed: Notify::new(), closed: Notify::new(), counts }
     }
 
-    /// Adds a batch. A full queue evicts batches of summaries first, and then batches of records, each starting with
-    /// the oldest.
+    /// Adds a batch. A full queue evicts batches in the order of `BatchContent`, each starting with the oldest.
     pub(super) fn push(&self, batch: Batch) {
-        self.counts.waiting.fetch_add(batch.records, Relaxed);
+        self.counts.waiting.fetch_add(batch.records.count, Relaxed);
         let mut state = self.lock();
         state.size += batch.body.len();
         state.batches.push_back(batch);
@@ -278,9 +279,9 @@ impl BatchQueue {
     /// Counts the records of a batch as lost. If the batch has a notice of earlier losses, this notice is lost too, so
     /// the next notice must report these earlier losses again.
     fn count_lost(&self, batch: &Batch) {
-        self.counts.waiting.fetch_sub(batch.records, Relaxed);
+        self.counts.waiting.fetch_sub(batch.records.count, Relaxed);
         self.counts.add_lost(batch.records);
-        self.counts.unreported.fetch_add(batch.reported_loss, Relaxed);
+        self.counts.add_unreported(batch.reported_loss);
     }
 
     /// Closes the queue. The batches in it can still be taken.
@@ -301,8 +302,9 @@ impl BatchQueue {
 
     fn evict(&self, state: &mut QueueState) {
         while state.size > self.limit {
-            let summaries = state.batches.iter().position(|batch| batch.content == BatchContent::Summaries);
-            let Some(batch) = state.batches.remove(summaries.unwrap_or(0)) else { return };
+            let find = |content| state.batches.iter().position(|batch| batch.content == content);
+            let position = find(BatchContent::Summaries).or_else(|| find(BatchContent::Records));
+            let Some(batch) = state.batches.remove(position.unwrap_or(0)) else { return };
             state.size -= batch.body.len();
             self.count_lost(&batch);
         }

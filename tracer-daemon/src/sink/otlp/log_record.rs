@@ -3,6 +3,7 @@
 //! The body of each log is the record's line of JSON, exactly as in the journal, so no field is lost. The attributes
 //! are for searching. Their names are from OpenTelemetry's semantic conventions, or begin with `mesh_tracer`.
 
+use super::RecordSpan;
 use super::delivery::{Batch, BatchContent};
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -14,7 +15,7 @@ use opentelemetry_proto::tonic::logs::v1::{LogRecord, ResourceLogs, ScopeLogs, S
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use prost::Message;
 use std::io::Write;
-use tracer_api::{Client, Loss, Origin, Record, Server, Shedding};
+use tracer_api::{Client, Origin, Outage, Record, Server, Shedding};
 use tracer_recording::output::OutputRecord;
 
 const SCOPE: &str = "mesh-tracer";
@@ -43,8 +44,8 @@ impl BatchEncoder {
         &self,
         content: BatchContent,
         log_records: Vec<LogRecord>,
-        count: u64,
-        reported_loss: u64,
+        records: RecordSpan,
+        reported_loss: RecordSpan,
     ) -> Batch {
         let scope = InstrumentationScope {
             name: SCOPE.to_owned(),
@@ -60,7 +61,7 @@ impl BatchEncoder {
         let _ = gzip.write_all(&request);
         let mut body = gzip.finish().unwrap_or_default();
         body.shrink_to_fit();
-        Batch { content, body: body.into(), records: count, reported_loss }
+        Batch { content, body: body.into(), records, reported_loss }
     }
 }
 
@@ -88,9 +89,8 @@ pub(super) fn to_log_record(record: &OutputRecord) -> LogRecord {
 const LOSS: &str = "mesh_tracer.loss";
 
 /// Returns a notice that records are missing.
-pub(super) fn loss_notice(time: u64, loss: Loss, origin: &Origin) -> LogRecord {
-    let at = Timestamp::from_nanosecond(time.into()).unwrap_or_default();
-    log_record(time, SeverityNumber::Warn, LOSS, &loss.to_line(at, &origin.node), Vec::new())
+pub(super) fn loss_notice(outage: &Outage) -> LogRecord {
+    log_record(unix_nanoseconds(outage.time), SeverityNumber::Warn, LOSS, &outage.to_line(), Vec::new())
 }
 
 fn log_record(time: u64, severity: SeverityNumber, event: &str, line: &str, attributes: Vec<KeyValue>) -> LogRecord {

@@ -20,8 +20,7 @@ fn builder(limit: usize) -> BatchBuilder {
         origin: origin(),
         queue: Arc::new(BatchQueue::new(limit, Arc::clone(&counts))),
         counts,
-        records: Vec::new(),
-        summaries: Vec::new(),
+        open: Default::default(),
     }
 }
 
@@ -78,8 +77,14 @@ fn the_queue_has_room_for_ten_minutes_of_rejected_flows() {
 #[test]
 fn a_full_queue_evicts_summaries_first_and_then_the_oldest_records() {
     let batches = builder(100);
-    let add = |content, records| {
-        batches.queue.push(delivery::Batch { content, body: vec![0; 30].into(), records, reported_loss: 0 });
+    let add = |content, count| {
+        let records = RecordSpan { count, ..RecordSpan::default() };
+        batches.queue.push(delivery::Batch {
+            content,
+            body: vec![0; 30].into(),
+            records,
+            reported_loss: RecordSpan::default(),
+        });
     };
     add(BatchContent::Records, 1);
     add(BatchContent::Summaries, 10);
@@ -88,8 +93,32 @@ fn a_full_queue_evicts_summaries_first_and_then_the_oldest_records() {
     assert_eq!(batches.counts.lost(), 10);
     add(BatchContent::Records, 8);
     assert_eq!((batches.counts.lost(), batches.counts.status().waiting), (11, 14));
-    let left: Vec<_> = batches.queue.take_all().iter().map(|batch| batch.records).collect();
+    let left: Vec<_> = batches.queue.take_all().iter().map(|batch| batch.records.count).collect();
     assert_eq!(left, [2, 4, 8]);
+}
+
+#[test]
+fn gaps_and_undetermined_flows_evict_no_failure_and_their_loss_has_its_time() {
+    let mut batches = builder(10_000);
+    let mut open = recorded_flows(|flow| flow.revises.is_none()).remove(0);
+    open.verdict.class = Class::Undetermined;
+    let failure = to_failure(open.clone(), Reason::KeepAliveRace);
+    let mut gap = FlowRecord { verdict: open.verdict.clone(), ..failure.clone() };
+    gap.failure.as_mut().unwrap().gap = Some(tracer_istio::gap::GapKind::GrpcStatus);
+    let (epoch, begin) = (Epoch::from_boot(origin().started), open.at);
+    for (minute, flow) in (0..40).zip([&failure].into_iter().chain([&gap, &open].into_iter().cycle())) {
+        let flow = Box::new(FlowRecord { at: begin + Duration::from_mins(minute), ..flow.clone() });
+        batches.handle(ExportMessage::Record(OutputRecord::from_flow(flow, None, &origin(), epoch)));
+        batches.handle(ExportMessage::Flush);
+    }
+    let left = batches.queue.take_all();
+    assert_eq!((left[0].content, left[0].records.until), (BatchContent::Failures, epoch.at(begin)));
+    let mut lost = *batches.counts.unreported.lock().unwrap();
+    for batch in &left {
+        lost.join(batch.reported_loss);
+    }
+    assert_eq!(lost.count, 40 - left.len() as u64);
+    assert_eq!((lost.since, lost.until), (epoch.at(begin), epoch.at(begin + Duration::from_mins(lost.count))));
 }
 
 #[test]
@@ -159,13 +188,15 @@ fn exports_a_failure_of_any_class_without_counting_a_flow() {
     use opentelemetry_proto::tonic::logs::v1::SeverityNumber;
     let mut failure = to_failure(recorded_flows(|_| true).remove(0), Reason::ServiceVip);
     failure.symptom = Some(Symptom::ApplicationError);
-    let (sender, receiver) = sync_channel(1);
+    let (sender, receiver) = SinkQueue::new();
     let summaries = FlowSummaries::new(Duration::from_mins(1));
     let mut exporter =
         RecordExporter { sender, full: Vec::new(), summaries, next_flush: Ktime(0), counts: Arc::default() };
     let epoch = Epoch::from_boot("2026-11-23T10:00:00Z".parse().unwrap());
     exporter.push(&OutputRecord::from_flow(Box::new(failure), None, &origin(), epoch));
-    let Ok(ExportMessage::Record(record)) = receiver.try_recv() else { panic!("the failure was not exported") };
+    let Ok(ExportMessage::Record(record)) = receiver.try_recv().map(|queued| queued.message) else {
+        panic!("the failure was not exported")
+    };
     let log = to_log_record(&record);
     assert_eq!((&*log.event_name, log.severity_number()), ("mesh_tracer.failure", SeverityNumber::Warn));
     let value = |key: &str| log.attributes.iter().find(|attribute| attribute.key == key)?.value.clone()?.value;

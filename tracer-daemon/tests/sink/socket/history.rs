@@ -1,7 +1,7 @@
 //! Tests what the daemon still knows after healthy traffic has filled its backlog and its journal.
 
 use super::{END, Served, next};
-use crate::sample::{application_error, epoch, failure, healthy, origin, rejected};
+use crate::sample::{application_error, epoch, failure, gap, healthy, origin, pod, rejected};
 use jiff::Timestamp;
 use serde_json::json;
 use std::fs;
@@ -15,7 +15,7 @@ use tracer_daemon::sink::journal::Journal;
 use tracer_engine::record::{FlowId, FlowRecord, VerdictScope};
 use tracer_istio::net::Ktime;
 use tracer_recording::aggregate::FlowAggregator;
-use tracer_recording::journal::{failure_journal, predecessor};
+use tracer_recording::journal::{failure_journal, predecessor, state_file};
 use tracer_recording::output::OutputRecord;
 use tracer_recording::waiting::WaitingProblems;
 
@@ -85,6 +85,79 @@ async fn failures_outlast_healthy_traffic_and_a_restart() {
     assert!(time(ids[3]) <= complete);
     assert_eq!(ids[3..], (ids[3]..=3600).collect::<Vec<_>>());
     assert_eq!(ask_since(&served, 2, &[&["keep-alive-race", "application-error"], &["es-2"]]).await, [Ok(3), Ok(3590)]);
+}
+
+/// Returns the number of failures since this second, and the times whose gaps are missing.
+fn search_gaps(hub: &RecordHub, second: u64) -> (usize, Vec<(Timestamp, Timestamp)>) {
+    let text =
+        String::from_utf8(hub.search(time(second), &SearchTexts::default(), false).0.next_chunk(usize::MAX)).unwrap();
+    let outages = text.lines().filter_map(|line| Outage::from_line(line.as_bytes()));
+    let evicted = outages.filter(|outage| outage.cause == OutageCause::GapsEvicted);
+    (
+        text.lines().filter(|line| line.contains("keep-alive-race")).count(),
+        evicted.map(|outage| (outage.since, outage.time)).collect(),
+    )
+}
+
+#[test]
+fn gaps_evict_no_failure_and_their_own_eviction_is_admitted() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("flows.jsonl");
+    let lost = |second| {
+        OutputRecord::from_loss(
+            Ktime(0) + Duration::from_secs(second),
+            Loss { events: 1, records: 0 },
+            &origin(),
+            epoch(),
+        )
+    };
+    let record = |second| match second {
+        1 => at(1, failure(1)),
+        2..100 => lost(second),
+        _ => at(second, gap()),
+    };
+    let records: Vec<_> = (1..=3000).map(record).collect();
+    let in_memory = RecordHub::new(origin());
+    in_memory.publish(&records);
+    assert_eq!(
+        search_gaps(&in_memory, 0),
+        (1, vec![(gap().failure.map(|own| epoch().at(own.since)).unwrap(), time(1050))])
+    );
+    assert_eq!(search_gaps(&in_memory, 1051), (0, vec![]));
+
+    let run = |records: &[Arc<OutputRecord>], second| {
+        let (mut journal, hub) = open(&path, SMALL);
+        journal.resume(&origin().node, time(second), Duration::ZERO);
+        let (mut queue, thread) = journal.start(|| ()).unwrap();
+        for record in records {
+            queue.push(record);
+        }
+        queue.finish(Vec::new(), time(3001));
+        thread.join().unwrap();
+        hub
+    };
+    run(&records, 0);
+    assert_eq!(fs::read_to_string(failure_journal(&path)).unwrap().lines().count(), 1);
+    for _restart in 0..2 {
+        let hub = run(&[], 3001);
+        let (failures, missing) = search_gaps(&hub, 0);
+        assert_eq!((failures, Some(missing[0].1)), (1, hub.journal().journal_since()));
+        assert_eq!(search_gaps(&hub, 2990), (0, vec![]));
+        assert!(fs::read_to_string(state_file(&path)).unwrap().contains("gaps-written"));
+    }
+}
+
+#[test]
+fn pods_that_ended_long_ago_leave_the_backlogs_to_a_new_incident() {
+    let hub = RecordHub::new(origin());
+    for minute in 0..3000 {
+        let mut of_job = rejected();
+        of_job.client.identity = pod("shop", &format!("job-{minute}"), "job");
+        hub.publish(&[at(60 * minute, of_job)]);
+    }
+    hub.publish(&(180_000..180_100).map(|second| at(second, failure(1))).collect::<Vec<_>>());
+    assert_eq!(search_gaps(&hub, 180_000).0, 100);
+    assert!(hub.failures_since() < time(90_000) && hub.complete_since() < Some(time(90_000)));
 }
 
 #[tokio::test]
@@ -216,7 +289,7 @@ fn each_daemon_admits_the_time_since_its_predecessor_held_records() {
             [(1070, 2000), (2010, 3000)].map(|(since, end)| (OutageCause::Killed, time(since), time(end)))
         );
     }
-    let wanted = [(100, 4000), (4100, 5000), (5100, 6000), (6100, 7000), (7100, 8000), (8100, 9000)];
+    let wanted = [(100, 5000), (5100, 6000), (6100, 7000), (7100, 8000), (8100, 9000)];
     let wanted = wanted.map(|(since, until)| (OutageCause::Restart, time(since), time(until)));
     assert_eq!(restarts.iter().map(times).collect::<Vec<_>>(), wanted);
 }

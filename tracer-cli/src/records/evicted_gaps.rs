@@ -1,0 +1,64 @@
+//! Finds the time for which a recording has only its failure journal. That file lacks the records of gaps, so it proves
+//! that nothing failed only if `FILE.state` shows that there were none.
+
+use super::journal_text::{is_failure_journal, open_journal_text, split_lines, unrotated};
+use super::outages::Outages;
+use super::source_state::NoticeOrigin;
+use jiff::Timestamp;
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use tracer_api::{Outage, OutageCause};
+use tracer_recording::journal::{failure_journal, predecessor, state_file};
+use tracer_text::read_json;
+
+/// The number of bytes and of lines from which the beginning of a file is taken. Its first line may have waited.
+const SAMPLE_BYTES: u64 = 64 << 10;
+const SAMPLE_LINES: usize = 8;
+
+pub(super) fn find_evicted_gaps(paths: &[PathBuf]) -> Outages {
+    let to_journal =
+        |path: &PathBuf| if is_failure_journal(path) { unrotated(path).with_extension("") } else { path.clone() };
+    let mut outages = Outages::default();
+    for journal in paths.iter().map(to_journal).collect::<BTreeSet<_>>() {
+        if let Some(outage) = find_in_journal(&journal, paths.contains(&journal)) {
+            outages.add(outage);
+        }
+    }
+    outages
+}
+
+/// Without `is_read`, only the failure journal is a part of the recording.
+fn find_in_journal(journal: &Path, is_read: bool) -> Option<Outage> {
+    let first = read_first_lines(&failure_journal(journal)).into_iter().min_by_key(|line| line.time)?;
+    let own = if is_read { read_first_lines(journal) } else { Vec::new() };
+    if own.iter().any(|line| line.time <= first.time) {
+        return None;
+    }
+    let beginning = own.iter().map(|line| line.time).max().unwrap_or_else(tracer_system::clock::wall);
+    let state: Vec<_> = split_lines(&read_sample(&state_file(journal))).filter_map(Outage::from_line).collect();
+    let gaps = if state.is_empty() {
+        Outage::new(OutageCause::GapsWritten, &first.node, first.time, Timestamp::MAX)
+    } else {
+        state.into_iter().find(|gaps| gaps.cause == OutageCause::GapsWritten && gaps.time >= first.time)?
+    };
+    gaps.to_evicted_gaps(beginning)
+}
+
+/// Returns the first lines of `FILE.1`, or else those of `FILE`.
+fn read_first_lines(path: &Path) -> Vec<NoticeOrigin> {
+    let text =
+        Some(read_sample(&predecessor(path))).filter(|text| !text.is_empty()).unwrap_or_else(|| read_sample(path));
+    split_lines(&text).filter_map(|line| read_json(line).ok()).take(SAMPLE_LINES).collect()
+}
+
+/// Returns nothing for a pipe, which can be read only once.
+fn read_sample(path: &Path) -> Vec<u8> {
+    let mut sample = Vec::new();
+    if path.is_file() {
+        // The reader of the records reports a file that cannot be read.
+        let _ = File::open(path).and_then(|file| open_journal_text(&file)?.take(SAMPLE_BYTES).read_to_end(&mut sample));
+    }
+    sample
+}
