@@ -11,7 +11,7 @@ use crate::answers::{Payload, ticks_since, to_ticks};
 use crate::live_sockets::{TrackedSocket, argument};
 use crate::packet::{PayloadSpan, TcpSegment, read_words, starts_http2};
 use crate::ring::{self, SharedWord};
-use crate::{http1, http2, late_http2, older, waits};
+use crate::{http1, http2, late_http2, missed_frames, older, waits};
 
 /// The largest distance of `turn_start` from the latest segment, so that sequence numbers can be compared with it. It is
 /// TCP's largest window, so a process has read all that is further back.
@@ -44,6 +44,9 @@ pub fn follow_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: 
     if !is_first && end.wrapping_sub(expected) as i32 <= 0 {
         if direction == RECEIVED {
             socket.dialogue.repeats = socket.dialogue.repeats.saturating_add(1);
+        }
+        if socket.dialogue.protocol == protocol::HTTP2 && socket.dialogue.client != direction as u8 + 1 {
+            missed_frames::fill_hole(ctx.skb.skb, socket, segment.sequence, segment.offset, segment.length);
         }
         return;
     }
@@ -156,10 +159,14 @@ fn follow_http(
     let segment = PayloadSpan { sequence, offset: (place >> 32) as u32, length: place as u32 };
     let (now, protocol) = (socket.dialogue.spoke_at, socket.dialogue.protocol);
     let mut payload = Payload { ctx, socket, segment, direction, now, begins_turn: flags & BEGINS_TURN != 0 };
-    if protocol != protocol::HTTP1 {
-        http2::follow(&mut payload, flags & IN_ORDER != 0, flags & FIRST != 0);
-    } else if flags & IS_UNUSUAL != 0 || !http1::follow_usual(&mut payload, flags & IN_ORDER != 0) {
+    if protocol == protocol::HTTP1
+        && (flags & IS_UNUSUAL != 0 || !http1::follow_usual(&mut payload, flags & IN_ORDER != 0))
+    {
         http1::follow(&mut payload, flags & IN_ORDER != 0);
+    }
+    // After the status 101, one segment can have both protocols.
+    if payload.socket.dialogue.protocol == protocol::HTTP2 {
+        http2::follow(&mut payload, flags & IN_ORDER != 0, flags & FIRST != 0);
     }
     payload.socket.dialogue.answer_part.into()
 }

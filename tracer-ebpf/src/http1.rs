@@ -12,7 +12,7 @@ use crate::answers::{DONE, MORE, Payload, Step, open_requests, ticks_since};
 use crate::http1_head::{self, is_content_length, is_transfer_encoding, parse_status, spread};
 use crate::live_sockets::TrackedSocket;
 use crate::packet::PayloadSpan;
-use crate::waits;
+use crate::{late_http2, waits};
 
 /// The length of `HTTP/1.1 200`.
 const STATUS_LINE: u8 = 12;
@@ -87,7 +87,12 @@ pub fn follow(payload: &mut Payload<'_>, is_in_order: bool) {
         return;
     }
     payload.repeat::<ResponsePart>();
-    if payload.socket.dialogue.answer_part == STATUS || position(payload) < payload.segment.length {
+    if payload.socket.dialogue.protocol == protocol::UNKNOWN {
+        payload.socket.dialogue.answer_part = NONE;
+        let (PayloadSpan { sequence, offset, length }, at) = (payload.segment, position(payload));
+        let (packet, rest) = (payload.ctx.skb.skb, length.wrapping_sub(at));
+        late_http2::detect_late_http2(packet, payload.socket, sequence.wrapping_add(at), offset + at, rest);
+    } else if payload.socket.dialogue.answer_part == STATUS || position(payload) < payload.segment.length {
         payload.socket.dialogue.answer_part = NONE;
     }
 }
@@ -227,8 +232,12 @@ fn read_status_line(payload: &mut Payload<'_>, at: u32) -> u8 {
     let socket = &mut *payload.socket;
     socket.dialogue.answers = socket.dialogue.answers.wrapping_add(1);
     socket.dialogue.has_answered = 1;
-    if status == 101 || status < 400 && socket.reader.is_ending != 0 {
-        socket.dialogue.protocol = if status == 101 { protocol::UNKNOWN } else { protocol::OPAQUE };
+    if status == 101 {
+        // The new protocol begins at the end of this head.
+        (socket.dialogue.protocol, socket.reader.after_head) = (protocol::UNKNOWN, STATUS);
+        return LINE_REST;
+    } else if status < 400 && socket.reader.is_ending != 0 {
+        socket.dialogue.protocol = protocol::OPAQUE;
         return NONE;
     }
     // Without a header that frames it, the body ends with the connection.

@@ -9,37 +9,50 @@ use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::Array;
 use aya_ebpf::programs::SkBuffContext;
-use tracer_common::MAX_FIRST_BYTES;
 use tracer_common::dialogue::frame::{
-    CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, PUSH_PROMISE, REST, RST_STREAM, SETTINGS,
-    WINDOW_UPDATE,
+    CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, PUSH_PROMISE, REFUSAL, REST, RST_STREAM,
+    SETTINGS, WINDOW_UPDATE,
 };
 use tracer_common::dialogue::{AnswerBody, UNKNOWN_TICKS, answer_state};
+use tracer_common::{ASSIGNED_COOKIE, MAX_FIRST_BYTES};
 
 use crate::answers::{Payload, SHORT_ANSWER, Step, excess, open_requests, ticks_since};
-use crate::live_sockets::{TrackedSocket, argument};
+use crate::live_sockets::{self, TrackedSocket, argument};
 use crate::packet::PayloadSpan;
-use crate::{ring, waits};
+use crate::{missed_frames, ring, waits};
 
 pub const PREFACE_LENGTH: u32 = 24;
 pub const FRAME_HEADER: u32 = 9;
 /// HPACK's reference to `:status: 200`.
 const STATUS_OK: u8 = 0x88;
+/// The largest frame that every peer accepts. A longer message is split into such frames and a shorter one.
+const FULL_FRAME: u32 = 1 << 14;
+const ENHANCE_YOUR_CALM: u32 = 11;
 
-/// The recent streams, by a hash of their socket and number. An entry has a tag, the bits `EPOCH`, `ASKED` and `BEGUN`, and
+/// The recent streams, by a hash of their socket and number. An entry has a tag, the bits below, and
 /// in its lower half the start time, which becomes 0 when the stream ends. A stream without an entry has an unknown state.
 #[map]
-static STREAMS: Array<u64> = Array::with_max_entries(STREAM_SLOTS, 0);
+static STREAMS: Array<Slot> = Array::with_max_entries(STREAM_SLOTS, 0);
 const STREAM_SLOTS: u32 = 1 << 16;
-const TAG_SHIFT: u32 = 35;
+const TAG_SHIFT: u32 = 37;
+/// The response has had a DATA frame below `FULL_FRAME`, and a further one.
+const MESSAGE: u64 = 1 << 35;
+const MORE_MESSAGES: u64 = MESSAGE << 1;
 /// The index of the epoch in which the request became complete.
 const EPOCH: u64 = 1 << 34;
 /// The request is complete.
 const ASKED: u64 = 1 << 33;
 /// The response has begun.
 const BEGUN: u64 = 1 << 32;
-/// An open stream keeps its slot for this many ticks. The close of its connection does not free the slot.
+/// An open stream that does not wait keeps its slot for this many ticks, even if its connection closes.
 const PROTECTED: u32 = 120_000;
+
+#[repr(C)]
+struct Slot {
+    entry: u64,
+    /// The key of the stream's socket in `live_sockets`: its cookie, or its address if the probes assigned the cookie.
+    owner: u64,
+}
 
 #[derive(Clone, Copy)]
 pub struct Frame {
@@ -60,7 +73,7 @@ impl Frame {
 
 /// The slot of a stream in `STREAMS`.
 struct Stream {
-    slot: *mut u64,
+    slot: *mut Slot,
     tag: u64,
     entry: u64,
 }
@@ -72,7 +85,11 @@ impl Stream {
         let hash = payload.socket.cookie.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let slot = STREAMS.get_ptr_mut(((hash >> 48) as u32).wrapping_add(number >> 1) & (STREAM_SLOTS - 1))?;
         // SAFETY: an aligned word of a map.
-        Some(Self { slot, tag: u64::from(hash as u32 ^ number) << TAG_SHIFT, entry: unsafe { slot.read_volatile() } })
+        Some(Self {
+            slot,
+            tag: u64::from(hash as u32 ^ number) << TAG_SHIFT,
+            entry: unsafe { (&raw const (*slot).entry).read_volatile() },
+        })
     }
 
     #[inline(always)]
@@ -104,7 +121,25 @@ impl Stream {
     #[inline(always)]
     fn write(&self, entry: u64) {
         // SAFETY: an aligned word of a map.
-        unsafe { self.slot.write_volatile(entry) };
+        unsafe { (&raw mut (*self.slot).entry).write_volatile(entry) };
+    }
+
+    /// Gives the slot to a new stream, unless its last stream needs it. Without its slot, a stream that waits would count
+    /// as waiting even after its answer.
+    #[inline(always)]
+    fn claim(&mut self, socket: &TrackedSocket, now: u32) {
+        // SAFETY: an aligned word of a map.
+        let (owner, began) = (unsafe { &mut (*self.slot).owner }, self.entry as u32);
+        let is_free = if self.entry & (ASKED | BEGUN) == ASKED {
+            count_waiting_streams(*owner) == 0
+        } else {
+            began == 0 || ticks_since(began, now) > PROTECTED
+        };
+        if is_free {
+            *owner = if socket.cookie & ASSIGNED_COOKIE == 0 { socket.cookie } else { socket.address };
+            self.entry = self.tag | u64::from(now);
+            self.write(self.entry);
+        }
     }
 
     #[inline(always)]
@@ -114,6 +149,12 @@ impl Stream {
             self.write(self.tag);
         }
     }
+}
+
+#[inline(always)]
+fn count_waiting_streams(owner: u64) -> u16 {
+    let socket = live_sockets::find(owner).or_else(|| live_sockets::find_older(owner));
+    socket.map_or(0, |socket| waits::count_streams(&socket.reader))
 }
 
 #[inline(always)]
@@ -150,7 +191,9 @@ pub fn follow(payload: &mut Payload<'_>, is_in_order: bool, is_first: bool) {
 fn find_first_frame(payload: &mut Payload<'_>, is_in_order: bool, is_first: bool) {
     let (index, at, sequence) = (index(payload), position(payload), payload.segment.sequence);
     let is_from_client = payload.is_from_client();
-    if is_first && payload.socket.reader.has_lost_frames[index] == 0 {
+    // After an upgrade, the connection has had an answer, and the first frame is known.
+    let is_upgraded = !is_from_client && payload.socket.dialogue.has_answered != 0;
+    if is_first && !is_upgraded && payload.socket.reader.has_lost_frames[index] == 0 {
         // The preface is missing if it arrived before the socket existed (trap 18).
         let has_preface =
             is_from_client && payload.read(0, 4).is_some_and(|[word, _]| word as u32 == u32::from_ne_bytes(*b"PRI "));
@@ -166,6 +209,7 @@ fn find_first_frame(payload: &mut Payload<'_>, is_in_order: bool, is_first: bool
         reader.next_frame[index] = sequence;
     } else if !is_from_client && reader.unsent != 0 && at < reader.unsent as i32 {
         (reader.unsent, reader.serial) = (0, reader.serial.wrapping_add(1));
+        missed_frames::note_missed_piece(payload.socket);
     }
 }
 
@@ -174,6 +218,9 @@ fn find_first_frame(payload: &mut Payload<'_>, is_in_order: bool, is_first: bool
 fn lose_frames(payload: &mut Payload<'_>) {
     let (index, is_from_client) = (index(payload), payload.is_from_client());
     let socket = &mut *payload.socket;
+    if !is_from_client && socket.reader.has_lost_frames[index] == 0 {
+        missed_frames::begin_hole(socket, socket.reader.next_frame[index]);
+    }
     socket.reader.has_lost_frames[index] = 1;
     if is_from_client {
         (socket.dialogue.requests, socket.reader.asked) = (socket.dialogue.answers, socket.reader.begun);
@@ -197,7 +244,8 @@ impl Step for NextFrame {
         piece.segment = payload.segment;
         let found = read_http2(payload.ctx.skb.skb, payload.socket, piece, payload.direction, payload.now);
         if found == PIECE {
-            emit_http2(payload.ctx.skb.skb, payload.socket, piece);
+            let is_emitted = emit_http2(payload.ctx.skb.skb, payload.socket, piece);
+            finish_piece(payload.ctx.skb.skb, payload.socket, piece, is_emitted);
         } else if found == GIVEN_UP {
             give_up_stream(payload.socket, piece.body.waited);
         }
@@ -221,7 +269,7 @@ const PIECE: u32 = 2;
 /// The client has cancelled a stream that waited. Of the piece, only `body.waited` is set.
 const GIVEN_UP: u32 = 3;
 
-/// This function and the next two are global, so that the verifier checks them once and outside of the loop
+/// This function and the next three are global, so that the verifier checks them once and outside of the loop
 /// (`docs/kernel.md#later-packets`). As one function, they would need too much of the stack.
 #[unsafe(no_mangle)]
 #[inline(never)]
@@ -243,7 +291,37 @@ extern "C" fn emit_http2(packet: *mut __sk_buff, socket: *mut TrackedSocket, pie
     let (Some(socket), Some(piece)) = (argument(socket), argument(piece)) else { return 0 };
     let (ctx, segment, direction) = (SkBuffContext::new(packet), piece.segment, piece.body.direction);
     let mut payload = Payload { ctx, socket, segment, direction, now: 0, begins_turn: false };
-    emit_piece(&mut payload, &mut piece.body, piece.start);
+    emit_piece(&mut payload, &piece.body, piece.start).into()
+}
+
+/// Moves on to the next piece.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn finish_piece(
+    packet: *mut __sk_buff,
+    socket: *mut TrackedSocket,
+    piece: *mut FramePiece,
+    is_emitted: u32,
+) -> u32 {
+    let (Some(socket), Some(FramePiece { segment, start, body })) = (argument(socket), argument(piece)) else {
+        return 0;
+    };
+    if body.frame_kind == REFUSAL {
+        return 0;
+    }
+    let (ctx, direction) = (SkBuffContext::new(packet), body.direction);
+    let payload = Payload { ctx, socket, segment: *segment, direction, now: 0, begins_turn: false };
+    payload.socket.reader.unsent = body.frame_left - measure_piece(&payload, body, *start);
+    let is_block = body.frame_kind == HEADERS && body.frame_flags & !END_STREAM == END_HEADERS;
+    if is_emitted != 0 {
+        missed_frames::note_emitted_piece(payload.socket, body.state, is_block && body.frame_flags == END_HEADERS);
+    } else if is_block && read_references(&payload, *start, body.frame_left).is_some() {
+        // This block is counted, and the daemon's table is still right.
+        return 0;
+    } else {
+        missed_frames::note_missed_piece(payload.socket);
+    }
+    payload.socket.reader.serial = body.serial.wrapping_add(1);
     1
 }
 
@@ -276,38 +354,45 @@ fn read_next(payload: &mut Payload<'_>, piece: &mut FramePiece) -> u32 {
         payload.socket.reader.has_lost_frames[index] = 0;
         payload.socket.reader.next_frame[index] = payload.segment.sequence.wrapping_add(start + frame.length);
         if is_from_client && frame.kind == RST_STREAM {
-            let Some(waited) = note_cancel(payload, frame.stream) else { return FRAME };
+            let Some(waited) = note_cancel(payload, frame.stream) else { return find_refusal(payload, piece, start) };
             piece.body.waited = waited;
             return GIVEN_UP;
         } else if is_from_client {
             note_client_frame(payload, frame);
             return FRAME;
         }
+        missed_frames::end_hole(payload.socket, payload.segment.sequence.wrapping_add(at));
         let Some(body) = note_server_frame(payload, frame, start) else { return FRAME };
         (start, body)
     };
+    piece.body.serial = payload.socket.reader.serial;
+    piece.body.state |= missed_frames::describe(payload.socket);
     PIECE
 }
 
+/// Reads the error code of a client's RST_STREAM. The event counts as a part of the answer, so it has that direction.
 #[inline(always)]
-fn emit_piece(payload: &mut Payload<'_>, body: &mut AnswerBody, start: u32) {
+fn find_refusal(payload: &mut Payload<'_>, piece: &mut FramePiece, start: u32) -> u32 {
+    payload.direction ^= 1;
+    (piece.body.direction, piece.body.frame_kind, piece.body.waited) = (payload.direction, REFUSAL, UNKNOWN_TICKS);
+    let is_refusal = payload.read(start, 4).is_some_and(|[word, _]| u32::from_be(word as u32) == ENHANCE_YOUR_CALM);
+    if is_refusal && payload.emits_answers() { PIECE } else { FRAME }
+}
+
+#[inline(always)]
+fn measure_piece(payload: &Payload<'_>, body: &AnswerBody, start: u32) -> u32 {
+    body.frame_left.min(payload.segment.length - start).min(MAX_FIRST_BYTES as u32)
+}
+
+#[inline(always)]
+fn emit_piece(payload: &mut Payload<'_>, body: &AnswerBody, start: u32) -> bool {
     let available = payload.segment.length - start;
-    let piece = body.frame_left.min(available).min(MAX_FIRST_BYTES as u32);
+    let piece = measure_piece(payload, body, start);
     // The body of an error is in a later frame.
     let may_have_body =
         body.frame_kind == HEADERS && body.frame_flags & END_STREAM == 0 && payload.read_byte(start) != Some(STATUS_OK);
     let length = if may_have_body { available.min(SHORT_ANSWER as u32).max(piece) } else { piece };
-    let serial = payload.socket.reader.serial;
-    (payload.socket.reader.unsent, payload.socket.reader.serial) = (body.frame_left - piece, serial.wrapping_add(1));
-    body.serial = serial;
-    if !payload.emit(body, start, length)
-        && body.frame_kind == HEADERS
-        && body.frame_flags & !END_STREAM == END_HEADERS
-        && read_references(payload, start, body.frame_left).is_some()
-    {
-        // This block is counted, and the daemon's table is still right.
-        payload.socket.reader.serial = serial;
-    }
+    payload.emit(body, start, length)
 }
 
 /// Reads a frame header. If the frames' boundaries were lost, only a header that fits the connection well counts.
@@ -353,10 +438,7 @@ fn note_client_frame(payload: &mut Payload<'_>, frame: Frame) {
             return;
         }
         socket.dialogue.requests = socket.dialogue.requests.wrapping_add(1);
-        if stream.entry as u32 == 0 || ticks_since(stream.entry as u32, payload.now) > PROTECTED {
-            stream.entry = stream.tag | u64::from(payload.now);
-            stream.write(stream.entry);
-        }
+        stream.claim(socket, payload.now);
     }
     if is_complete && stream.is_known() && stream.entry as u32 != 0 && stream.entry & (ASKED | BEGUN) == 0 {
         let epoch = socket.reader.watch.epoch & 1;
@@ -394,6 +476,12 @@ fn note_server_frame(payload: &mut Payload<'_>, frame: Frame, start: u32) -> Opt
     let Frame { length, kind, flags, stream } = frame;
     let ends = kind == RST_STREAM || kind <= HEADERS && flags & END_STREAM != 0;
     if !ends && !matches!(kind, HEADERS | CONTINUATION | PUSH_PROMISE | GOAWAY) {
+        if kind == DATA
+            && (1..FULL_FRAME).contains(&length)
+            && let Some(stream) = Stream::find(payload, stream).filter(Stream::is_known)
+        {
+            stream.write(stream.entry | MESSAGE | (stream.entry & MESSAGE) << 1);
+        }
         return None;
     }
     let mut body = payload.describe(UNKNOWN_TICKS);
@@ -409,7 +497,7 @@ fn note_server_frame(payload: &mut Payload<'_>, frame: Frame, start: u32) -> Opt
     let is_needed = match kind {
         DATA => false,
         RST_STREAM => body.state & answer_state::ENDED == 0,
-        _ => !is_plain_success(payload, frame, start),
+        _ => missed_frames::needs_head(payload.socket) || !is_plain_success(payload, frame, start),
     };
     (is_needed && payload.emits_answers()).then_some(body)
 }
@@ -427,6 +515,9 @@ fn note_answer(payload: &mut Payload<'_>, body: &mut AnswerBody, ends: bool) {
     body.waited = stream.age(payload.now);
     if stream.is_known() && stream.entry & BEGUN != 0 {
         body.state |= answer_state::BEGUN;
+        if stream.entry & (MESSAGE | MORE_MESSAGES) == MESSAGE {
+            body.state |= answer_state::ONE_MESSAGE;
+        }
     }
     if ends {
         stream.end(payload, number);

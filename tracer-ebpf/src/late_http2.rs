@@ -38,6 +38,13 @@ pub extern "C" fn detect_late_http2(
         reader.next_frame = [sequence.wrapping_add(PREFACE_LENGTH); 2];
         // The server's first frames were not followed.
         reader.has_lost_frames = if dialogue.client == SENT as u8 + 1 { [0, 1] } else { [1, 0] };
+        reader.status = 0;
+    } else if read_usual_frame(ctx, offset).is_some_and(|frame| frame.kind == SETTINGS) {
+        let [sent, received] = reader.expected.map(|preface| preface.wrapping_add(PREFACE_LENGTH));
+        reader.next_frame = if dialogue.client == SENT as u8 + 1 { [sent, sequence] } else { [sequence, received] };
+        // The request with `Upgrade` becomes stream 1.
+        (dialogue.protocol, dialogue.requests) = (protocol::HTTP2, dialogue.answers.wrapping_add(1));
+        (reader.last_stream, reader.status) = (1, 0);
     }
     dialogue.protocol.into()
 }

@@ -133,7 +133,8 @@ pub struct PayloadReader {
     /// Counts the complete HTTP/2 requests, and those of them whose response has begun. The index is their `epoch`.
     pub asked: [u16; 2],
     pub begun: [u16; 2],
-    /// The digits so far of a status line that is split, and the number of its bytes so far.
+    /// The digits so far of a status line that is split, and the number of its bytes so far. In HTTP/2, `status` has the
+    /// bits of `missed_frames`.
     pub status: u16,
     pub status_length: u8,
     /// 1 if no further request follows: the HTTP/1 request is CONNECT, or the HTTP/2 server has sent GOAWAY.

@@ -45,6 +45,7 @@ mod http2;
 mod kernel_structs;
 mod late_http2;
 mod live_sockets;
+mod missed_frames;
 mod older;
 mod packet;
 mod ring;

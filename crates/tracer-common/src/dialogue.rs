@@ -23,7 +23,7 @@ pub const fn ticks_since(earlier: u32, now: u32) -> u32 {
 #[repr(C, align(8))]
 #[derive(Clone, Copy)]
 pub struct Dialogue {
-    /// The bytes that remain of an HTTP/1 body or of its current chunk.
+    /// The bytes that remain of an HTTP/1 body or of its current chunk. In HTTP/2, the range of the frames that were missed.
     pub body_left: u64,
     /// Time of the last new payload.
     pub spoke_at: u32,
@@ -75,7 +75,7 @@ impl Dialogue {
 /// Values of `Dialogue::protocol`.
 pub mod protocol {
     /// No payload was seen yet, or only payload from the middle of a connection that fits no protocol. A
-    /// connection also has this value from the status 101 to the client's next payload.
+    /// connection also has this value from the status 101 to the server's SETTINGS or the client's next payload.
     pub const UNKNOWN: u8 = 0;
     pub const OPAQUE: u8 = 1;
     pub const TLS: u8 = 2;
@@ -119,6 +119,8 @@ pub mod frame {
     pub const CONTINUATION: u8 = 9;
     /// No type of HTTP/2. It marks further bytes of the frame in the previous event.
     pub const REST: u8 = 0xff;
+    /// No type of HTTP/2. The client has reset an answer with `ENHANCE_YOUR_CALM`. The event has no bytes and no serial.
+    pub const REFUSAL: u8 = 0xfe;
 
     pub const END_STREAM: u8 = 0x01;
     pub const END_HEADERS: u8 = 0x04;
@@ -136,6 +138,10 @@ pub mod answer_state {
     pub const ENDED: u8 = 4;
     /// The server has sent GOAWAY.
     pub const DRAINING: u8 = 8;
+    /// The stream has had exactly one DATA frame of less than the full size, as the answer to a unary call has.
+    pub const ONE_MESSAGE: u8 = 16;
+    /// The frames for which the serial last skipped a number were repeated, and had no header block.
+    pub const NOTHING_MISSED: u8 = 32;
 }
 
 /// Body of [`crate::kind::ANSWER`]. It is followed by `length` bytes: the start of an HTTP/1 response with a status of

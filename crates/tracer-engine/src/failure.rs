@@ -27,6 +27,7 @@ mod patience;
 mod relay_header;
 mod report;
 mod sign;
+mod unread_reply;
 mod unseen_hop;
 
 use crate::classify::Classification;
@@ -220,6 +221,9 @@ impl FailureTracker {
             self.groups.postpone(group, deadline);
             return None;
         }
-        report::failure_record(&case, flows, &group, finding?)
+        let finding = finding?;
+        let is_new_gap = finding.gap.is_some() && matches!(group.seen.sign, Sign::Answer(_));
+        let record = report::failure_record(&case, flows, &group, finding);
+        record.filter(|_| !is_new_gap || self.patience.is_gap_due(&group.seen))
     }
 }

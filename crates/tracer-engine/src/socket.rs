@@ -6,7 +6,7 @@ mod shed;
 
 pub use crate::replies::ResponseBody;
 pub use dialogue::{
-    Answer, AnswerError, Crossing, Dialogue, History, Millis, Protocol, Stall, Unfinished, Wait, WaitStage,
+    Answer, AnswerError, Crossing, Dialogue, History, Millis, Protocol, ReplyForm, Stall, Unfinished, Wait, WaitStage,
 };
 pub use lookup::{Lookup, LookupEvent, LookupResult};
 pub use shed::{SHED_MARKER_PERIOD, ShedCounts, ShedEvent};

@@ -467,7 +467,7 @@ mod tests {
         #[test]
         fn reads_back_the_authority_from_any_headers(
             before in prop::collection::vec(("[a-z-]{1,12}", ".{0,40}"), 0..6),
-            name in "[ -~]{1,200}",
+            name in "[ -~&&[^/?#]]{1,200}",
         ) {
             let mut headers: Vec<(&str, &str)> = before.iter().map(|(key, value)| (&**key, &**value)).collect();
             headers.push((":authority", &name));

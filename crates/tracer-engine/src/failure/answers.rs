@@ -215,7 +215,7 @@ fn overflow(case: &Case<'_>, by: Component) -> Finding {
     Finding::new(Reason::CircuitBreakerOpen, by).say(limit)
 }
 
-fn no_healthy_upstream(case: &Case<'_>, by: Component) -> Finding {
+pub(super) fn no_healthy_upstream(case: &Case<'_>, by: Component) -> Finding {
     /// How far back the errors before an ejection are counted.
     const ERRORS_BEFORE: Duration = Duration::from_mins(2);
     let finding = Finding::new(Reason::NoHealthyUpstream, by);

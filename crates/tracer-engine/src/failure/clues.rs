@@ -7,8 +7,8 @@ use crate::evidence::NO_SOCKET;
 use crate::flow::{Side, SocketRole, SocketView};
 use crate::record::LegKind;
 use crate::socket::{
-    AnswerError, Close, ConnectError, ConntrackFull, Direction, DroppedSegment, HttpResponse, Protocol, ResponseBody,
-    Segment, SocketChange, SocketEvent,
+    AnswerError, Close, ConnectError, ConntrackFull, Direction, DroppedSegment, HttpResponse, Protocol, ReplyForm,
+    ResponseBody, Segment, SocketChange, SocketEvent,
 };
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::net::IpAddr;
@@ -57,6 +57,8 @@ pub(super) enum ClueKind {
     },
     /// A gateway answered 504 in plaintext.
     GatewayTimedOut,
+    /// A client on this node got an answer of the form [`ReplyForm::Forwarded`].
+    ProxyReplied,
     /// A client on this node saw a failure. `is_ejection` is set for `no healthy upstream`.
     Failed {
         is_ejection: bool,
@@ -191,8 +193,11 @@ impl ClueTable {
             seen.sign,
             Sign::Answer(AnswerError::Response { head, .. }) if head.body == Some(ResponseBody::NoHealthyUpstream)
         );
-        if seen.vantage != Vantage::Local && !seen.is_doubtful() {
-            let (leg, peer, kind) = (LegKind::App, seen.server, ClueKind::Failed { is_ejection });
+        let failed =
+            (seen.vantage != Vantage::Local && !seen.is_doubtful()).then_some(ClueKind::Failed { is_ejection });
+        let is_reply = seen.sign == Sign::Answer(AnswerError::UnreadReply(ReplyForm::Forwarded));
+        for kind in failed.into_iter().chain(is_reply.then_some(ClueKind::ProxyReplied)) {
+            let (leg, peer) = (LegKind::App, seen.server);
             self.add(
                 seen.own_ip(),
                 Clue {

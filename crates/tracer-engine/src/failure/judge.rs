@@ -3,7 +3,7 @@
 use super::case::Case;
 use super::finding::Finding;
 use super::sign::{Sign, Vantage};
-use super::{added_tls, answers, connects, cut_answer, cuts, gateway, network, no_answer, old_route};
+use super::{added_tls, answers, connects, cut_answer, cuts, gateway, network, no_answer, old_route, unread_reply};
 use crate::flow::Side;
 use crate::socket::AnswerError;
 use tracer_istio::verdict::Reason;
@@ -19,6 +19,9 @@ pub(super) fn judge(case: &Case<'_>) -> Option<Finding> {
         Sign::Answer(AnswerError::Trailers { .. }) => answers::app_error(case, None),
         Sign::Answer(AnswerError::StreamReset(_) | AnswerError::GoAway(_)) => answers::explain_reset(case),
         Sign::Answer(AnswerError::StreamCut(_)) | Sign::CutAnswer { .. } => cut_answer::explain(case),
+        Sign::Answer(AnswerError::TooLarge) => answers::app_error(case, None)
+            .say("gRPC's C library does that if a message exceeds the client's limit.".to_owned()),
+        Sign::Answer(AnswerError::UnreadReply(form)) => return Some(unread_reply::explain(case, form)),
         Sign::Unanswered(kind) => return no_answer::explain(case, kind),
         Sign::Unknown(gap) => return Some(Finding { gap: Some(gap), is_final: true, ..Finding::default() }),
         Sign::Cut { .. } => cuts::explain_close(case)?,

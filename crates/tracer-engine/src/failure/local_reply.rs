@@ -169,7 +169,7 @@ fn add_fault(case: &Case<'_>, finding: Finding) -> Finding {
 }
 
 /// Returns whether this node sees the answers of every application that can have served the call.
-fn are_answers_seen(case: &Case<'_>) -> bool {
+pub(super) fn are_answers_seen(case: &Case<'_>) -> bool {
     let (known, at) = (case.known, case.seen.at);
     let Some(own) = known.pod_with(case.seen.own_ip(), at) else { return false };
     let is_here = |ip| known.pod_with(ip, at).is_some_and(|pod| pod.node == own.node && has_sidecar(pod));

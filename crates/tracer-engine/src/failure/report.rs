@@ -51,7 +51,7 @@ pub(super) fn failure_record(
     };
     let (leg, outcome) = (leg_kind(seen), outcome(seen));
     let reset_by = (outcome == FlowOutcome::Reset).then_some(ResetBy::Server);
-    let mut failure = Failure { count, ..describe(seen, &finding) };
+    let mut failure = Failure { count: if finding.gap.is_some() { 0 } else { count }, ..describe(seen, &finding) };
     if group.others > 0 {
         failure.details =
             format!("{} {} of these requests had another destination or error.", failure.details, group.others);
@@ -274,6 +274,10 @@ fn describe_sign(seen: &Sighting, written_by: Option<Component>) -> String {
                 Some(Unfinished::Head) | None => "within the head of the answer".to_owned(),
             };
             format!("{}{after}, {place}", if reset { "a reset" } else { "a FIN" })
+        }
+        Sign::Answer(AnswerError::TooLarge) => "an answer that it reset with `ENHANCE_YOUR_CALM`".to_owned(),
+        Sign::Answer(AnswerError::UnreadReply(_)) => {
+            format!("a gRPC answer without a message{from}{after}, whose status cannot be read")
         }
         Sign::Unknown(GapKind::GrpcStatus) => "an answer whose status cannot be read".to_owned(),
         Sign::Unanswered(Unanswered::Hanging) | Sign::Unknown(_) => format!("no answer yet{after}"),

@@ -5,8 +5,8 @@ use super::gateway::connections::find_expired_timeout;
 use super::local_reply::Disguises;
 use crate::flow::{ReportedVerdict, Side, SocketRole, SocketView, is_sidecar_to_app};
 use crate::socket::{
-    Answer, AnswerError, Close, ConnectError, Crossing, Dialogue, Direction, FinSender, Protocol, Reset, Socket,
-    SocketChange, SocketEvent, Stall, Unfinished,
+    Answer, AnswerError, Close, ConnectError, Crossing, Dialogue, Direction, FinSender, Protocol, ReplyForm, Reset,
+    Socket, SocketChange, SocketEvent, Stall, Unfinished,
 };
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
@@ -323,6 +323,11 @@ impl Sighting {
         let error =
             answer.error.filter(|_| (answer.direction == Direction::Received) == (view.side == Side::Client))?;
         let count = match error {
+            // The sidecar's application is no Envoy of the mesh.
+            AnswerError::UnreadReply(_) if !view.is_primary => {
+                return Some(Self { count: 0, ..new(Sign::Unknown(GapKind::GrpcStatus)) });
+            }
+            AnswerError::UnreadReply(_) | AnswerError::TooLarge => 1,
             _ if error.is_grpc_server_error() => 1,
             AnswerError::Response { head, .. } => u64::from(disguises.may_be_failure(head, view.is_primary)),
             AnswerError::Trailers { .. } => 0,
@@ -413,6 +418,7 @@ impl Sighting {
             Sign::Cut { doubt: Doubt::SpokeLast | Doubt::InUse, .. }
                 | Sign::Unanswered(Unanswered::Left)
                 | Sign::Unknown(_)
+                | Sign::Answer(AnswerError::UnreadReply(ReplyForm::Own | ReplyForm::MaybeForwarded))
         )
     }
 }

@@ -6,7 +6,7 @@
 use super::leg::{Leg, LegKey};
 use super::reported::EndedFlow;
 use super::{FlowChange, FlowTable, SocketState, role};
-use crate::socket::{ShedCounts, ShedEvent, SocketChange, SocketEvent, WaitStage};
+use crate::socket::{Answer, AnswerError, ShedCounts, ShedEvent, SocketChange, SocketEvent, WaitStage};
 use tracer_istio::net::NetNs;
 
 /// A leg with its first payloads, its entries in the indexes, and the failure of its first request.
@@ -74,8 +74,9 @@ impl FlowTable {
             SocketChange::Connected { .. } => counts.connects = 1,
             SocketChange::Accepted { .. } => counts.accepts = 1,
             SocketChange::ConnectFailed { .. } => counts.failed_connects = 1,
+            SocketChange::StatusUnknown
+            | SocketChange::Answered(Answer { error: Some(AnswerError::UnreadReply(_)), .. }) => counts.unread = 1,
             SocketChange::Answered(answer) => counts.error_answers = answer.error.is_some().into(),
-            SocketChange::StatusUnknown => counts.unread = 1,
             SocketChange::SynRetransmitted { .. } | SocketChange::Stalled(_) => counts.other_failures = 1,
             SocketChange::Waited(wait) => counts.other_failures = (wait.stage != WaitStage::Answered).into(),
             SocketChange::Closed(close) => {

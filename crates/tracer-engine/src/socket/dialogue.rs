@@ -138,6 +138,21 @@ pub enum AnswerError {
     StreamCut(u32),
     /// GOAWAY with this error code.
     GoAway(u32),
+    /// A gRPC answer without a message, whose status is in an unknown part of HPACK's table.
+    UnreadReply(ReplyForm),
+    /// The client has reset an answer with `ENHANCE_YOUR_CALM`, as gRPC's C library does if a message is too large.
+    TooLarge,
+}
+
+/// The reply of Envoy to which the order of an answer's headers fits.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum ReplyForm {
+    /// That of the nearest Envoy. An application's status without a text looks the same.
+    Own,
+    /// That of an Envoy behind the nearest one.
+    Forwarded,
+    /// The same, or the status of an application that sends a date.
+    MaybeForwarded,
 }
 
 /// An established socket has retransmitted the same payload for seconds.

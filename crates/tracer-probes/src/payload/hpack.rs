@@ -4,15 +4,21 @@
 //! newest entry, and an encoder never refers to an entry that it has evicted. So the sizes of the entries do not matter,
 //! and after a missed block, each entry that is added later is known again.
 
+mod forms;
+mod recovery;
+
 use std::collections::VecDeque;
 use std::str;
 use std::sync::LazyLock;
 
+use smallvec::SmallVec;
 use tracer_engine::socket::ResponseBody;
 use tracer_istio::net::Name;
 use zeroize::Zeroizing;
 
-use super::http::is_envoy;
+use self::forms::KnownForms;
+use self::recovery::{FormerTable, TypePlace};
+use super::http::{is_envoy, read_host};
 use super::phrases::{RATE_LIMITED_HEADER, classify_body, is_size_limit};
 use super::unnamed_status::{Unnamed, UnnamedStatus, UnnamedValue};
 
@@ -38,10 +44,23 @@ enum Field {
     },
     ServiceTime,
     RateLimited,
+    /// The content type of gRPC.
+    ContentType,
+    Date,
+}
+
+/// The place of a header block in its answer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum BlockKind {
+    Head,
+    /// The block ends a stream that is not known to have had a head.
+    Whole,
+    Trailers,
 }
 
 /// The names that are read, each with its field for an empty value.
-const NAMES: [(&str, Field); 8] = [
+const NAMES: [(&str, Field); 9] = [
+    ("content-type", Field::ContentType),
     (":authority", Field::Authority),
     (":status", Field::Status(0)),
     ("content-length", Field::ContentLength { is_zero: false }),
@@ -66,6 +85,7 @@ const ENTRY_OVERHEAD: usize = 32;
 const DEFAULT_SIZE: usize = 4096;
 /// The size that browsers allow. Of a larger table, only the newest entries are known.
 const MAX_SIZE: usize = 65_536;
+const MAX_KEPT_FIELDS: usize = 12;
 
 /// The known entries of a dynamic table, newest first.
 #[derive(Clone, Debug)]
@@ -73,6 +93,12 @@ pub(super) struct DynamicTable {
     entries: VecDeque<Field>,
     /// The largest number of entries that the encoder's table can have.
     capacity: usize,
+    /// The *serial* of the newest entry. The entries from before the last miss have the serials from 0 downwards.
+    added: i64,
+    forms: KnownForms,
+    former: Option<Box<FormerTable>>,
+    /// The index is a [`BlockKind`] other than trailers.
+    type_places: [TypePlace; 2],
 }
 
 /// What a header block says. Of equal names, the first counts.
@@ -93,6 +119,10 @@ pub(super) struct Head {
     /// Whether a field could not be read. A field that was not found may be this one.
     pub has_unknown: bool,
     pub unnamed_status: UnnamedStatus,
+    /// The first fields, each with the serial of its entry.
+    fields: SmallVec<[(Field, Option<i64>); MAX_KEPT_FIELDS]>,
+    /// Whether the block has more than `fields`.
+    is_partial: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -103,27 +133,45 @@ struct HpackString<'b> {
 
 impl Default for DynamicTable {
     fn default() -> Self {
-        Self { entries: VecDeque::new(), capacity: DEFAULT_SIZE / ENTRY_OVERHEAD }
+        Self {
+            entries: VecDeque::new(),
+            capacity: DEFAULT_SIZE / ENTRY_OVERHEAD,
+            added: 0,
+            forms: KnownForms::default(),
+            former: None,
+            type_places: Default::default(),
+        }
     }
 }
 
 impl DynamicTable {
-    /// Forgets all entries, because a block that was not read may have moved them.
+    /// Forgets all entries for good.
     pub(super) fn forget(&mut self) {
-        self.entries = VecDeque::new();
+        *self = Self { capacity: self.capacity, type_places: self.type_places, ..Self::default() };
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        self.entries.capacity() * size_of::<Field>()
+        let former = self
+            .former
+            .as_ref()
+            .map_or(0, |former| size_of::<FormerTable>() + former.entries.capacity() * size_of::<Field>());
+        self.entries.capacity() * size_of::<Field>() + former
     }
 
     /// Reads a block as far as it is valid, and applies it to the table.
-    pub(super) fn read(&mut self, mut block: &[u8], is_trailers: bool) -> Head {
+    pub(super) fn read(&mut self, block: &[u8], kind: BlockKind) -> Head {
+        self.align(block, kind);
+        let head = self.read_fields(block, kind);
+        self.note_type_place(&head, kind);
+        head
+    }
+
+    fn read_fields(&mut self, mut block: &[u8], kind: BlockKind) -> Head {
         let mut head = Head::default();
         while !block.is_empty() {
-            if self.take_field(&mut block, &mut head, is_trailers).is_none() {
+            if self.take_field(&mut block, &mut head, kind == BlockKind::Trailers).is_none() {
                 self.forget();
-                (head.has_unknown, head.unnamed_status) = (true, UnnamedStatus::default());
+                (head.has_unknown, head.is_partial, head.unnamed_status) = (true, true, UnnamedStatus::default());
                 break;
             }
         }
@@ -133,7 +181,9 @@ impl DynamicTable {
     fn take_field(&mut self, block: &mut &[u8], head: &mut Head, is_trailers: bool) -> Option<()> {
         let (index_bits, is_added) = match *block.first()? {
             0x80.. => {
-                head.add(self.look_up(take_integer(block, 7)?, is_trailers)?);
+                let index = take_integer(block, 7)?;
+                let position = index.checked_sub(FIRST_DYNAMIC_INDEX).and_then(|position| i64::try_from(position).ok());
+                head.add(self.look_up(index, is_trailers)?, position.map(|position| self.added - position));
                 return Some(());
             }
             0x40.. => (6, true),
@@ -150,10 +200,11 @@ impl DynamicTable {
         };
         let value = take_string(block)?;
         if name == Field::Authority && head.authority.is_none() {
-            head.authority = value.read(|text| tracer_text::host(&String::from_utf8_lossy(text)));
+            head.authority = value.read(read_host);
         }
         let field = name.with_value(value);
-        head.add(field);
+        self.added += i64::from(is_added);
+        head.add(field, is_added.then_some(self.added));
         if is_added && self.capacity > 0 {
             self.entries.truncate(self.capacity - 1);
             self.entries.push_front(field);
@@ -168,6 +219,8 @@ impl DynamicTable {
             1 => Field::Authority,
             8..=14 => Field::Status([200, 204, 206, 304, 400, 404, 500][index - 8]),
             28 => Field::ContentLength { is_zero: false },
+            31 => Field::ContentType,
+            33 => Field::Date,
             54 => Field::Server { is_envoy: false },
             FIRST_DYNAMIC_INDEX.. => self.use_entry(index - FIRST_DYNAMIC_INDEX, is_trailers),
             _ => Field::Other,
@@ -176,11 +229,12 @@ impl DynamicTable {
 
     /// Returns an entry of this table, and remembers an unknown one that occurs in trailers.
     fn use_entry(&mut self, position: usize, is_trailers: bool) -> Field {
-        let unseen = |is_of_trailers| Field::Unknown(Unnamed { value: UnnamedValue::Unseen, is_of_trailers });
         if is_trailers && (self.entries.len()..self.capacity).contains(&position) {
-            self.entries.resize(position + 1, unseen(false));
+            self.entries.resize(position + 1, Field::UNSEEN);
         }
-        let Some(entry) = self.entries.get_mut(position) else { return unseen(is_trailers) };
+        let Some(entry) = self.entries.get_mut(position) else {
+            return Field::Unknown(Unnamed { value: UnnamedValue::Unseen, is_of_trailers: is_trailers });
+        };
         if let Field::Unknown(unnamed) = entry {
             unnamed.is_of_trailers |= is_trailers;
         }
@@ -189,6 +243,8 @@ impl DynamicTable {
 }
 
 impl Field {
+    const UNSEEN: Self = Self::Unknown(Unnamed { value: UnnamedValue::Unseen, is_of_trailers: false });
+
     fn named(name: HpackString<'_>) -> Self {
         let is_named = |((text, _), code): &(&(&str, Self), &Vec<u8>)| {
             name.bytes == if name.is_huffman { code.as_slice() } else { text.as_bytes() }
@@ -200,7 +256,9 @@ impl Field {
     fn with_value(self, value: HpackString<'_>) -> Self {
         let number = || value.read(|text| str::from_utf8(text).ok()?.parse::<u16>().ok())?;
         match self {
-            Self::Other | Self::Authority | Self::ServiceTime | Self::RateLimited => self,
+            Self::Other | Self::Authority | Self::ServiceTime | Self::RateLimited | Self::Date => self,
+            Self::ContentType if value.read(|text| text.starts_with(b"application/grpc")) == Some(true) => self,
+            Self::ContentType => Self::Other,
             Self::Unknown(name) => {
                 Self::Unknown(Unnamed { value: value.read(UnnamedValue::of).unwrap_or(UnnamedValue::Unseen), ..name })
             }
@@ -218,13 +276,17 @@ impl Field {
 }
 
 impl Head {
-    fn add(&mut self, field: Field) {
+    fn add(&mut self, field: Field, serial: Option<i64>) {
+        self.is_partial = self.fields.len() == MAX_KEPT_FIELDS;
+        if !self.is_partial {
+            self.fields.push((field, serial));
+        }
         match field {
             Field::Unknown(unnamed) => self.unnamed_status.add(unnamed),
             _ => self.unnamed_status.add_named(matches!(field, Field::GrpcMessage { .. })),
         }
         match field {
-            Field::Other => {}
+            Field::Other | Field::ContentType | Field::Date => {}
             // A literal has set its value before. The static entry has none.
             Field::Authority => self.authority = Some(self.authority.take().unwrap_or_default()),
             Field::Unknown(Unnamed { value, .. }) => {

@@ -60,12 +60,22 @@ fn authority_of_target(target: &str) -> Option<&str> {
 fn host_header(headers: &[Header<'_>], is_complete: bool) -> Option<Name> {
     let hosts = headers.iter().filter(|header| header.name.eq_ignore_ascii_case("host"));
     // Each value is cleaned before it is joined, so that no copy has a password.
-    let values: Vec<_> = hosts.map(|header| tracer_text::host(&String::from_utf8_lossy(header.value))).collect();
+    let values: Vec<_> = hosts.map(|header| read_host(header.value)).collect();
     match &values[..] {
         [] => is_complete.then(Name::new),
         [only] => (!only.is_empty()).then(|| only.clone()),
         _ => Some(tracer_text::host(&values.join(","))).filter(|host| !host.is_empty()),
     }
+}
+
+/// Cleans a `Host` or an `:authority`. Some clients put a whole URL there, so its password, path and query are cut off
+/// before any copy is made. Their delimiters stay, because a proxy finds no route for such a host.
+pub(super) fn read_host(value: &[u8]) -> Name {
+    let host = &value[value.iter().rposition(|byte| *byte == b'@').unwrap_or(0)..];
+    let scheme =
+        ["http://", "https://"].into_iter().find(|scheme| host.starts_with(scheme.as_bytes())).map_or(0, str::len);
+    let end = (scheme..host.len()).find(|at| b"/?#".contains(&host[*at])).map_or(host.len(), |at| at + 1);
+    tracer_text::host(&String::from_utf8_lossy(&host[..end]))
 }
 
 /// Parses the final response. If the bytes contain only interim responses (1xx), returns the last of them.
@@ -121,4 +131,16 @@ fn header_value<'a>(headers: &[Header<'a>], name: &str) -> Option<&'a [u8]> {
 
 pub(super) fn is_envoy(server: &[u8]) -> bool {
     matches!(server, b"envoy" | b"istio-envoy")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn keeps_only_the_host_of_a_url() {
+        for (value, kept) in
+            [("web:80", "web:80"), ("http://web/a?b", "http://web/"), ("a:b/c@web?d", "hidden@web?"), ("web#a", "web#")]
+        {
+            assert_eq!(&*super::read_host(value.as_bytes()), kept);
+        }
+    }
 }

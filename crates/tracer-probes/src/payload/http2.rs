@@ -5,7 +5,7 @@ use tracer_common::dialogue::frame::{
 };
 use tracer_engine::socket::{AnswerError, HttpResponse, Payload, ResponseBody};
 
-use super::hpack::{DynamicTable, Head};
+use super::hpack::{BlockKind, DynamicTable, Head};
 use super::phrases::classify_body;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -54,7 +54,7 @@ pub(super) fn parse_frames(mut frames: &[u8]) -> Payload {
     while let Some((frame, rest)) = split_frame(frames) {
         frames = rest;
         let Some(block) = (frame.kind == HEADERS).then(|| frame.header_block()).flatten() else { continue };
-        let mut head = table.read(block, false);
+        let mut head = table.read(block, BlockKind::Head);
         head.has_unknown |= frame.payload.len() < frame.length || frame.flags & END_HEADERS == 0;
         match head.status {
             None => return Payload::Http2 { authority: head.authority.filter(|authority| !authority.is_empty()) },

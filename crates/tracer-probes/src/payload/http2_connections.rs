@@ -3,15 +3,15 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use tracer_common::dialogue::answer_state::{BEGUN, DRAINING, ENDED};
+use tracer_common::dialogue::answer_state::{BEGUN, DRAINING, ENDED, NOTHING_MISSED, ONE_MESSAGE};
 use tracer_common::dialogue::frame::{
-    CONTINUATION, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PUSH_PROMISE, REST, RST_STREAM,
+    CONTINUATION, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PUSH_PROMISE, REFUSAL, REST, RST_STREAM,
 };
 use tracer_engine::socket::{Answer, AnswerError, Socket, SocketChange};
 use tracer_istio::net::{Cookie, Ktime, NetNs};
 use zeroize::Zeroizing;
 
-use super::hpack::DynamicTable;
+use super::hpack::{BlockKind, DynamicTable};
 use super::http2::{Frame, find_error};
 
 /// The memory of all connections. A network namespace can use half of what the others leave.
@@ -79,6 +79,9 @@ enum Reading {
 impl Http2Connections {
     /// Returns the event that this piece completes, if there is one.
     pub fn read(&mut self, at: Ktime, socket: &Socket, piece: FramePiece<'_>) -> Option<SocketChange> {
+        if piece.start.kind == REFUSAL {
+            return Some(SocketChange::Answered(Answer { error: Some(AnswerError::TooLarge), ..piece.start.answer }));
+        }
         let netns = socket.owner.netns;
         let own = self.used_by_netns.get(&netns).copied().unwrap_or(0);
         let has_room = own + self.used < BUDGET;
@@ -93,7 +96,7 @@ impl Http2Connections {
         };
         let mut reading = connection.read(piece);
         if !has_room && connection.size() > before {
-            let has_lost_block = connection.abandon_block();
+            let has_lost_block = connection.partial.take().is_some();
             connection.table.forget();
             reading = if has_lost_block { Reading::Unreadable } else { reading };
         }
@@ -139,22 +142,16 @@ impl Connection {
         size_of::<Self>() + self.table.heap_bytes() + self.partial.as_deref().map_or(0, of_partial)
     }
 
-    /// Drops the frames that are not complete. Returns whether there were any.
-    fn abandon_block(&mut self) -> bool {
-        let had_block = self.partial.take().is_some();
-        if had_block {
-            self.table.forget();
-        }
-        had_block
-    }
-
     fn read(&mut self, piece: FramePiece<'_>) -> Reading {
         let is_continued = matches!(piece.start.kind, REST | CONTINUATION);
-        let has_missed = piece.serial != self.next_serial || !is_continued && self.partial.is_some();
+        let (has_skipped, is_filled) = (piece.serial != self.next_serial, piece.start.state & NOTHING_MISSED != 0);
+        let has_missed = has_skipped && !is_filled || !is_continued && self.partial.is_some();
         self.next_serial = piece.serial.wrapping_add(1);
         if has_missed {
             self.partial = None;
-            self.table.forget();
+            self.table.note_miss();
+        } else if is_filled && !has_skipped {
+            self.table.cancel_miss();
         }
         match self.join(piece, is_continued) {
             Reading::Nothing if has_missed => Reading::Unreadable,
@@ -179,7 +176,7 @@ impl Connection {
             frames.current = piece.start;
         }
         if frames.block.len() + frames.payload.len() + piece.frame_left > MAX_BLOCK {
-            self.table.forget();
+            self.table.note_miss();
             return Reading::Unreadable;
         }
         if bytes.len() < piece.frame_left {
@@ -203,8 +200,17 @@ impl Connection {
             return Reading::Nothing;
         }
         let block = if frames.block.is_empty() { part } else { append(&mut frames.block, part) };
+        self.read_block(block, first, rest)
+    }
+
+    fn read_block(&mut self, block: &[u8], first: FrameStart, rest: &[u8]) -> Reading {
         let is_last = first.flags & END_STREAM != 0;
-        let mut head = self.table.read(block, is_last && first.state & BEGUN != 0);
+        let kind = match (is_last, first.state & BEGUN != 0) {
+            (false, _) => BlockKind::Head,
+            (true, false) => BlockKind::Whole,
+            (true, true) => BlockKind::Trailers,
+        };
+        let mut head = self.table.read(block, kind);
         if is_last && head.grpc_status.is_none() {
             head.grpc_status = head.unnamed_status.find(first.state & BEGUN != 0);
         }
@@ -214,7 +220,15 @@ impl Connection {
         let error = find_error(&head, &first.frame(&[]), rest);
         let lacks_status =
             if is_last { head.grpc_status.is_none() } else { head.status.is_none() && first.state & BEGUN == 0 };
-        if error.is_none() && head.has_unknown && lacks_status { Reading::Unreadable } else { first.reading(error) }
+        if error.is_some() || !head.has_unknown || !lacks_status {
+            first.reading(error)
+        } else if is_last && self.table.shows_success(&head, first.state & ONE_MESSAGE != 0) {
+            Reading::Nothing
+        } else if is_last && let Some(form) = self.table.find_reply_form(&head) {
+            first.reading(Some(AnswerError::UnreadReply(form)))
+        } else {
+            Reading::Unreadable
+        }
     }
 }
 
@@ -255,6 +269,9 @@ impl FrameStart {
 }
 
 #[cfg(test)]
+mod real_blocks;
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use tracer_engine::socket::{Direction, SocketOwner};
@@ -269,7 +286,7 @@ mod tests {
         Socket { cookie: Cookie(cookie), local: address, remote: address, owner }
     }
 
-    fn trailers(serial: u32, bytes: &[u8]) -> FramePiece<'_> {
+    pub(super) fn trailers(serial: u32, bytes: &[u8]) -> FramePiece<'_> {
         let answer =
             Answer { direction: Direction::Received, error: None, waited: None, open_requests: 1, is_first: false };
         let start = FrameStart { kind: HEADERS, flags: END_HEADERS | END_STREAM, stream: 1, state: BEGUN, answer };
@@ -301,6 +318,18 @@ mod tests {
         let broken = all.read(Ktime(0), &socket, trailers(1, b"\x7e\x84\xff\xff\xff\xff"));
         assert_eq!(broken, Some(SocketChange::StatusUnknown));
         assert_eq!(error_of(all.read(Ktime(0), &socket, trailers(2, b"\xbf")).as_ref()), FAILED);
+    }
+
+    #[test]
+    fn the_serial_wraps_the_table_fills_and_the_gap_repeats() {
+        let (mut all, socket) = (Http2Connections::default(), socket(1, 1));
+        all.read(Ktime(0), &socket, trailers(u32::MAX, &[INTERNAL, &b"\x40\x01a\x00".repeat(127)].concat()));
+        assert_eq!(error_of(all.read(Ktime(0), &socket, trailers(0, b"\xff\x3e")).as_ref()), FAILED);
+        all.read(Ktime(0), &socket, trailers(1, b"\x7e\x00"));
+        let gaps = [(2, 0), (3, 19), (4, 20)].map(|(serial, second)| {
+            all.read(Ktime(0) + Duration::from_secs(second), &socket, trailers(serial, b"\xff\x3f"))
+        });
+        assert_eq!(gaps, [Some(SocketChange::StatusUnknown), None, Some(SocketChange::StatusUnknown)]);
     }
 
     #[test]
@@ -368,6 +397,11 @@ mod tests {
         for (message, expected) in [
             ("grpc: received message larger than max (5242885 vs. 4194304)", 500),
             ("gRPC message exceeds maximum size 4194304: 5242885", 500),
+            ("grpc: received message after decompression larger than max 4194304", 500),
+            ("Received%20message%20larger%20than%20max%20(5242885%20vs%204194304)", 500),
+            ("Received%20message%20that%20decompresses%20to%20a%20size%20larger%20than%204194304", 500),
+            ("Received message exceeds the maximum configured message size.", 500),
+            ("rate%20larger%20than%20maximum", 400),
             ("quota exceeded", 400),
             ("rate larger than maximum of your plan", 400),
         ] {

@@ -8,6 +8,20 @@ const CONNECT_ERROR: &[u8] = b"upstream connect error or disconnect/reset before
 /// The header that the filter for global rate limits adds to its reply, which has no body.
 pub(super) const RATE_LIMITED_HEADER: &str = "x-envoy-ratelimited";
 
+/// Parts of the texts with which gRPC's libraries refuse a large message.
+const SIZE_LIMITS: [&[u8]; 6] = [
+    // The C library and grpc-go.
+    b" larger than max (",
+    b"after decompression larger than max ",
+    // grpc-java.
+    b"message exceeds maximum size",
+    // grpc-js, which also encodes spaces.
+    b"message%20larger%20than%20max%20(",
+    b"decompresses%20to%20a%20size%20larger%20than",
+    // grpc-dotnet.
+    b"message exceeds the maximum configured message size",
+];
+
 /// Recognizes a body, or the value of `grpc-message`.
 pub(super) fn classify_body(bytes: &[u8]) -> ResponseBody {
     if let Some(rest) = bytes.strip_prefix(CONNECT_ERROR) {
@@ -17,11 +31,10 @@ pub(super) fn classify_body(bytes: &[u8]) -> ResponseBody {
     ResponseBody::ALL.iter().copied().find(begins).unwrap_or(ResponseBody::Other)
 }
 
-/// Returns whether a `grpc-message` is that of a library's limit for the size of messages. The second text is grpc-java's.
+/// Returns whether a `grpc-message` is that of a library's limit for the size of messages.
 pub(super) fn is_size_limit(message: &[u8]) -> bool {
     let start = &message[..message.len().min(100)];
-    let texts: [&[u8]; 2] = [b" larger than max (", b"message exceeds maximum size"];
-    texts.iter().any(|text| start.windows(text.len()).any(|part| part == *text))
+    SIZE_LIMITS.iter().any(|text| start.windows(text.len()).any(|part| part == *text))
 }
 
 /// Recognizes the answers that have no text of their own by their headers. `header` returns the value of one.

@@ -20,6 +20,9 @@ pub(super) enum UnnamedValue {
     Unseen,
     /// A number that is one of gRPC's statuses.
     Code(u8),
+    /// Any other number.
+    Number,
+    Empty,
     SizeLimit,
     Text(ResponseBody),
 }
@@ -42,6 +45,8 @@ impl UnnamedValue {
         match *text {
             [digit @ b'0'..=b'9'] => Self::Code(digit - b'0'),
             [b'1', digit @ b'0'..=b'6'] => Self::Code(10 + digit - b'0'),
+            [] => Self::Empty,
+            _ if text.iter().all(u8::is_ascii_digit) => Self::Number,
             _ if is_size_limit(text) => Self::SizeLimit,
             _ => Self::Text(classify_body(text)),
         }

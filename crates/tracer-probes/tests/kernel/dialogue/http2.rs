@@ -1,9 +1,10 @@
 //! Tests that every error of an HTTP/2 connection is read, however its frames fall into segments.
 
-use super::{Pair, call, dialogue, errors, frame, literal, trace};
-use crate::harness::{Namespace, Trace};
+use super::{Pair, call, dialogue, errors, frame, literal, stay_silent, trace};
+use crate::harness::{Namespace, Trace, sh};
 use loona_hpack::Encoder;
-use tracer_engine::socket::{Answer, AnswerError, ResponseBody, SocketChange};
+use std::io::{Read, Write};
+use tracer_engine::socket::{Answer, AnswerError, ResponseBody, SocketChange, WaitStage};
 use tracer_probes::EventKind;
 
 /// A server with HPACK's dynamic table.
@@ -98,7 +99,7 @@ async fn the_table_of_an_older_connection_is_a_gap_until_it_has_new_entries() {
     let mut server = Server(Encoder::new());
     pair.start_http2().ask(&call(1)).answer(&server.reply(1, "13"));
     let mut trace = Trace::of(&namespace);
-    pair.ask(&call(3)).answer(&server.reply(3, "13"));
+    pair.ask(&call(3)).answer(&frame(1, 5, 3, &server.block(&[(":status", "200"), ("grpc-status", "13")])));
     pair.ask(&call(5)).answer(&frame(1, 5, 5, &literal("grpc-status", "2")));
     pair.ask(&call(7)).answer(&frame(1, 5, 7, b"\xbe"));
     trace.detach();
@@ -162,4 +163,157 @@ async fn a_backlog_of_healthy_blocks_shows_without_an_event() {
     assert!(backlog.reached().is_some_and(|reached| reached >= began));
     trace.drain();
     assert_eq!(backlog.reached(), None);
+}
+
+#[tokio::test]
+async fn one_message_is_a_success_on_an_older_connection() {
+    for (sizes, gaps) in [(&[5][..], 0), (&[16_384, 5, 0], 0), (&[], 1), (&[5, 5], 1), (&[5, 5, 5], 1)] {
+        let namespace = Namespace::new();
+        let mut pair = namespace.run(Pair::open);
+        pair.start_http2();
+        let mut trace = Trace::of(&namespace);
+        pair.ask(&call(3)).answer(&frame(1, 4, 3, b"\x88\xc0"));
+        for size in sizes {
+            pair.answer(&frame(0, 0, 3, &vec![0; *size]));
+        }
+        pair.answer(&frame(1, 5, 3, b"\xbf\xbe"));
+        trace.detach();
+        assert_eq!(trace.filter(|change| *change == SocketChange::StatusUnknown).len(), gaps, "{sizes:?}");
+    }
+}
+
+/// Answers in two segments, of which the first is lost and repeated.
+fn answer_out_of_order(pair: &mut Pair, first: &[u8], second: &[u8]) {
+    /// The headers of IP and TCP, with timestamps.
+    const HEADERS: usize = 52;
+    sh("echo 0 > /proc/sys/net/ipv4/tcp_retrans_collapse");
+    let rule = format!("INPUT -p tcp -m length --length {} -j DROP", HEADERS + first.len());
+    sh(&format!("iptables -A {rule}"));
+    for bytes in [first, second] {
+        pair.server.write_all(bytes).expect("a write");
+    }
+    pair.client.set_nonblocking(true).expect("an option");
+    pair.client.peek(&mut [0]).expect_err("a lost segment");
+    pair.client.set_nonblocking(false).expect("an option");
+    sh(&format!("iptables -D {rule}"));
+    pair.client.read_exact(&mut vec![0; first.len() + second.len()]).expect("the answer");
+}
+
+#[tokio::test]
+async fn counts_the_errors_after_a_lost_and_repeated_segment() {
+    // The lost segment ends with its frame or within it. Then the trailers, which add an entry, are never read.
+    for (content_type, cut, expected) in [("other", 509, 21), ("application/grpc", 400, 21), ("other", 400, 1)] {
+        let (answers, _) = trace(move |pair| {
+            let head = [&b"\x88"[..], &literal("content-type", content_type)].concat();
+            let failed = literal("grpc-status", "14");
+            pair.start_http2().ask(&call(1)).answer(&[frame(1, 4, 1, &head), frame(1, 5, 1, &failed)].concat());
+            pair.ask(&call(3)).answer(&frame(1, 4, 3, b"\x88\xbf"));
+            let rest = [frame(0, 0, 3, &[b'x'; 500]), frame(1, 5, 3, &literal("grpc-status", "0"))].concat();
+            answer_out_of_order(pair, &rest[..cut], &rest[cut..]);
+            for stream in (5..45).step_by(2) {
+                pair.ask(&call(stream))
+                    .answer(&[frame(1, 4, stream, b"\x88\xc0"), frame(1, 5, stream, b"\xbf")].concat());
+            }
+        })
+        .await;
+        assert_eq!(grpc_statuses(&answers), vec![14; expected], "{content_type} {cut}");
+    }
+}
+
+#[tokio::test]
+async fn counts_the_errors_after_shed_trailers_of_grpcio() {
+    let namespace = Namespace::new();
+    let scope = vec!["127.47.0.12/32".parse().expect("a range")];
+    let mut trace =
+        Trace::with(&namespace, &tracer_probes::ProbeConfig { scope, ring_bytes: 1 << 18, ..Default::default() });
+    let mut pair = namespace.run(|| Pair::open_at("127.47.0.12:0"));
+    let failed = [&b"\x88"[..], &literal("content-type", "application/grpc"), &literal("grpc-status", "14")].concat();
+    pair.start_http2().answer(&frame(1, 5, 1, &failed)).answer(&frame(1, 5, 3, &literal("grpc-status", "0")));
+    for stream in (5..10_000).step_by(2) {
+        pair.answer(&frame(1, 5, stream, b"\xbe\x00\x0cgrpc-message\x00"));
+    }
+    trace.drain();
+    for stream in (10_001..10_041).step_by(2) {
+        pair.answer(&frame(1, 5, stream, b"\x88\xc0\xbf"));
+    }
+    trace.detach();
+    assert!(trace.probes.read_counts().expect("the counters").of(EventKind::Answer).decoded < 4900);
+    assert_eq!(grpc_statuses(&errors(&trace)), [14; 21]);
+}
+
+#[tokio::test]
+async fn a_client_refuses_an_answer_only_with_enhance_your_calm() {
+    let (answers, _) = trace(|pair| {
+        pair.start_http2().ask(&call(1)).answer(&frame(1, 5, 1, &literal("grpc-status", "2")));
+        for (stream, code) in [(3, 8), (5, 11), (7, 0)] {
+            pair.ask(&call(stream)).answer(&frame(1, 4, stream, b"\x88")).ask(&frame(3, 0, stream, &[0, 0, 0, code]));
+        }
+        pair.ask(&call(9)).answer(&frame(1, 5, 9, b"\xbe"));
+    })
+    .await;
+    let failed = AnswerError::Trailers { grpc_status: 2 };
+    assert_eq!(
+        answers.iter().filter_map(|answer| answer.error).collect::<Vec<_>>(),
+        [failed, AnswerError::TooLarge, failed]
+    );
+}
+
+/// The distance of two streams of one socket that have the same slot.
+const SAME_SLOT: u32 = 2 << 16;
+
+/// Lets one stream wait while later ones use every slot and wrap every count.
+async fn check_waiting_stream(milliseconds: u64) {
+    let namespace = Namespace::new();
+    let scope = vec!["127.47.0.14/32".parse().expect("a range")];
+    let mut trace = Trace::with(&namespace, &tracer_probes::ProbeConfig { scope, ..Default::default() });
+    let mut pair = namespace.run(|| Pair::open_at("127.47.0.14:0"));
+    pair.start_http2().ask(&call(1));
+    stay_silent(milliseconds);
+    for first in (3..SAME_SLOT + 1000).step_by(1000) {
+        let streams = (first..first + 1000).step_by(2);
+        pair.ask(&streams.clone().flat_map(call).collect::<Vec<_>>());
+        let replies = streams.flat_map(|stream| [frame(1, 4, stream, b"\x88"), frame(0, 1, stream, b"")].concat());
+        pair.answer(&replies.collect::<Vec<_>>());
+    }
+    let last = u32::MAX >> 1;
+    pair.answer(&frame(1, 4, 1, b"\x8e")).ask(&call(last)).answer(&frame(1, 5, last, b"\x8e"));
+    stay_silent(100);
+    drop(pair);
+    trace.wait_for_ends(2, 0).await;
+    assert_eq!(errors(&trace).iter().map(|answer| answer.waited.is_some()).collect::<Vec<_>>(), [true; 2]);
+    assert_eq!(dialogue(&trace.close_of(trace.only_connection().0.socket.cookie)).open_requests, 1);
+    assert!(
+        trace
+            .filter(|change| matches!(change, SocketChange::Waited(wait) if wait.stage == WaitStage::GivenUp))
+            .is_empty()
+    );
+}
+
+#[tokio::test]
+async fn a_waiting_stream_keeps_its_slot_while_the_counts_wrap() {
+    check_waiting_stream(0).await;
+}
+
+#[tokio::test]
+#[ignore = "full: 130 s"]
+async fn a_waiting_stream_keeps_its_slot_for_minutes() {
+    check_waiting_stream(127_000).await;
+}
+
+#[tokio::test]
+async fn a_full_table_of_streams_hides_no_error_and_is_free_after_the_close() {
+    let namespace = Namespace::new();
+    let scope = vec!["127.47.0.13/32".parse().expect("a range")];
+    let mut trace = Trace::with(&namespace, &tracer_probes::ProbeConfig { scope, ..Default::default() });
+    let [mut greedy, mut other] = namespace.run(|| [(); 2].map(|()| Pair::open_at("127.47.0.13:0")));
+    greedy.start_http2();
+    for first in (1..SAME_SLOT).step_by(1024) {
+        greedy.ask(&(first..first + 1024).step_by(2).flat_map(call).collect::<Vec<_>>());
+    }
+    other.start_http2().ask(&call(1)).answer(&frame(1, 5, 1, b"\x8e"));
+    drop(greedy.close_server());
+    trace.wait_for_ends(2, 0).await;
+    other.ask(&call(3)).answer(&frame(1, 5, 3, b"\x8e"));
+    trace.detach();
+    assert!(matches!(errors(&trace)[..], [_, Answer { waited: Some(_), .. }]), "{:?}", errors(&trace));
 }

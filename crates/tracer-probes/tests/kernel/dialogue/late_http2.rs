@@ -94,3 +94,24 @@ async fn follows_an_upgrade_to_h2c() {
     assert_eq!(statuses(&answers), [(503, None); 20]);
     assert_eq!((dialogue(&close).protocol, dialogue(&close).open_requests), (Protocol::Http2, 0));
 }
+
+#[tokio::test]
+async fn reads_the_answer_to_an_upgrade_before_the_clients_preface() {
+    const SWITCH: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\nconnection: Upgrade\r\nupgrade: h2c\r\n\r\n";
+    for size in [SWITCH.len(), SWITCH.len() + 9, 1000] {
+        let (answers, close) = trace(move |pair| {
+            pair.ask(GET);
+            for segment in [SWITCH, &frame(4, 0, 0, &[]), &unavailable(1)].concat().chunks(size) {
+                pair.answer(segment);
+            }
+            pair.ask(PREFACE).ask(&frame(4, 0, 0, &[]));
+            for stream in (3..40).step_by(2) {
+                pair.ask(&call(stream)).answer(&frame(1, 5, stream, b"\x88\xbe"));
+            }
+        })
+        .await;
+        assert_eq!(statuses(&answers), [(503, None); 20], "{size}");
+        assert!(answers[1].waited.is_some());
+        assert_eq!((dialogue(&close).unfinished, dialogue(&close).open_requests), (None, 0));
+    }
+}

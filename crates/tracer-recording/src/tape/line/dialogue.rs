@@ -110,6 +110,7 @@ macro_rules! mirror_variants {
 mirror_variants! {
     Unfinished { Head, Body(missing: u32), Chunks }
     WaitStage { Waiting, StillWaiting, GivenUp, Answered }
+    ReplyForm { Own, Forwarded, MaybeForwarded }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -127,6 +128,8 @@ enum AnswerError {
     StreamReset(u32),
     StreamCut(u32),
     GoAway(u32),
+    UnreadReply(ReplyForm),
+    TooLarge,
 }
 
 impl From<socket::AnswerError> for AnswerError {
@@ -141,6 +144,8 @@ impl From<socket::AnswerError> for AnswerError {
             socket::AnswerError::StreamReset(code) => Self::StreamReset(code),
             socket::AnswerError::StreamCut(code) => Self::StreamCut(code),
             socket::AnswerError::GoAway(code) => Self::GoAway(code),
+            socket::AnswerError::UnreadReply(form) => Self::UnreadReply(form.into()),
+            socket::AnswerError::TooLarge => Self::TooLarge,
         }
     }
 }
@@ -157,6 +162,8 @@ impl From<AnswerError> for socket::AnswerError {
             AnswerError::StreamReset(code) => Self::StreamReset(code),
             AnswerError::StreamCut(code) => Self::StreamCut(code),
             AnswerError::GoAway(code) => Self::GoAway(code),
+            AnswerError::UnreadReply(form) => Self::UnreadReply(form.into()),
+            AnswerError::TooLarge => Self::TooLarge,
         }
     }
 }

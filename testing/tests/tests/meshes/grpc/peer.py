@@ -11,7 +11,9 @@ import grpc
 def answer(request, context):
     if request == b"refuse":
         context.abort(grpc.StatusCode.INTERNAL, "cannot read the order")
-    yield b"an order"
+    if request == b"miss":
+        context.abort(grpc.StatusCode.NOT_FOUND, "no such order")
+    yield bytes(5 << 20) if request == b"large" else b"an order"
     if request == b"fail":
         context.abort(grpc.StatusCode.UNAVAILABLE, "cannot read the next order")
     if request == b"linger":
@@ -33,6 +35,12 @@ def call(address, authority, requests):
     channel = grpc.insecure_channel(address, [("grpc.default_authority", authority), ("grpc.enable_http_proxy", 0)])
     get = channel.unary_stream("/shop.Orders/Get")
     for request in requests:
+        if request == "pause":
+            print("paused", flush=True)
+            sys.stdin.read()
+            # Envoy's date must be newer than the daemon.
+            time.sleep(1)
+            continue
         try:
             list(get(request.encode()))
         except grpc.RpcError as error:

@@ -1,0 +1,94 @@
+//! Gets the entries of a table back after missed blocks (`docs/failures.md#missed-blocks`).
+//!
+//! Each entry that was added meanwhile has moved all others by one place. gRPC's content type is in every head, so its
+//! new place shows how far they have moved.
+
+use std::collections::VecDeque;
+
+use super::{BlockKind, DynamicTable, Field, Head};
+
+/// A table that seems to have moved further may have evicted and added the content type instead.
+const MAX_SHIFT: usize = 16;
+
+/// The place of the content type among the fields of one kind of block.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum TypePlace {
+    #[default]
+    NotSeen,
+    At(u8),
+    Varies,
+}
+
+/// A table as it was before blocks were missed.
+#[derive(Clone, Debug)]
+pub(super) struct FormerTable {
+    pub entries: VecDeque<Field>,
+    /// The position of the content type, if there is exactly one.
+    anchor: Option<usize>,
+    is_of_last_miss: bool,
+}
+
+impl DynamicTable {
+    /// Sets all entries aside, because a block that was not read may have moved them.
+    pub(in crate::payload) fn note_miss(&mut self) {
+        let entries = std::mem::take(&mut self.entries);
+        let mut types = (0..entries.len()).filter(|at| entries[*at] == Field::ContentType);
+        let anchor = types.next().filter(|_| types.next().is_none());
+        let former = match self.former.take().filter(|former| former.anchor.is_some()) {
+            Some(former) => FormerTable { is_of_last_miss: false, ..*former },
+            None => FormerTable { entries, anchor, is_of_last_miss: true },
+        };
+        self.forget();
+        self.former = Some(Box::new(former));
+    }
+
+    /// Notes that the last miss had no header block after all.
+    pub(in crate::payload) fn cancel_miss(&mut self) {
+        if let Some(former) = self.former.take_if(|former| former.is_of_last_miss) {
+            self.restore(&former, 0);
+        }
+    }
+
+    pub(super) fn awaits_anchor(&self) -> bool {
+        self.former.as_ref().is_some_and(|former| former.anchor.is_some())
+    }
+
+    fn restore(&mut self, former: &FormerTable, shift: usize) {
+        let added = usize::try_from(self.added).unwrap_or(usize::MAX).min(self.capacity);
+        self.entries.resize(added + shift, Field::UNSEEN);
+        self.entries.extend(&former.entries);
+        self.entries.truncate(self.capacity);
+    }
+
+    /// Restores the former entries if this block, which is read next, shows their place.
+    pub(super) fn align(&mut self, block: &[u8], kind: BlockKind) {
+        let Some(&TypePlace::At(place)) = self.type_places.get(kind as usize) else { return };
+        let Some(former) = self.former.take_if(|former| former.anchor.is_some()) else { return };
+        let fields = self.clone().read_fields(block, kind).fields;
+        let serial = fields.get(usize::from(place)).and_then(|(_, serial)| *serial);
+        let shift = serial.and_then(|serial| usize::try_from(-serial).ok()?.checked_sub(former.anchor?));
+        let Some(shift) = shift.filter(|shift| *shift <= MAX_SHIFT) else { return };
+        let mut aligned = self.clone();
+        aligned.restore(&former, shift);
+        let head = aligned.clone().read_fields(block, kind);
+        let has_server = former.entries.iter().any(|entry| matches!(entry, Field::Server { .. }));
+        let has_fitting_status = if kind == BlockKind::Head {
+            head.grpc_status.is_none()
+        } else {
+            head.grpc_status.is_some() || head.has_unknown
+        };
+        if head.status == Some(200) && has_fitting_status && head.is_envoy.is_some() == has_server {
+            *self = aligned;
+        }
+    }
+
+    pub(super) fn note_type_place(&mut self, head: &Head, kind: BlockKind) {
+        let Some(known) = self.type_places.get_mut(kind as usize) else { return };
+        let place = (0..).zip(&head.fields).find(|(_, (field, _))| *field == Field::ContentType);
+        *known = match (place.map(|(at, _)| TypePlace::At(at)), *known) {
+            (None, known) if head.has_unknown || head.status.is_none() => known,
+            (Some(place), known) if known == place || known == TypePlace::NotSeen => place,
+            _ => TypePlace::Varies,
+        };
+    }
+}

@@ -1,0 +1,121 @@
+//! Tests unknown tables with the blocks of grpcio 1.86 and Envoy 1.40. Dates are shortened.
+
+use super::tests::trailers;
+use super::*;
+
+/// The flags of a block, the state of its stream, and its bytes. A block without flags is missed.
+type Block = (u8, u8, &'static [u8]);
+const MISSED: Block = (0, 0, b"");
+
+const fn head(bytes: &'static [u8]) -> Block {
+    (END_HEADERS, 0, bytes)
+}
+
+const fn whole(bytes: &'static [u8]) -> Block {
+    (END_HEADERS | END_STREAM, 0, bytes)
+}
+
+const fn unary(bytes: &'static [u8]) -> Block {
+    (END_HEADERS | END_STREAM, BEGUN | ONE_MESSAGE, bytes)
+}
+
+const fn stream(bytes: &'static [u8]) -> Block {
+    (END_HEADERS | END_STREAM, BEGUN, bytes)
+}
+
+/// Compares what the last block of each row shows, after the blocks of `start`.
+fn check(start: &[Block], rows: &[(&str, &[Block], &str)]) {
+    for (case, blocks, expected) in rows {
+        let (mut connection, mut last) = (Connection::default(), Reading::Nothing);
+        for (serial, &(flags, state, bytes)) in (0..).zip(start.iter().chain(*blocks)).filter(|own| *own.1 != MISSED) {
+            let mut piece = trailers(serial, bytes);
+            (piece.start.flags, piece.start.state) = (flags, state);
+            last = connection.read(piece);
+        }
+        let found = match last {
+            Reading::Nothing => "success".to_owned(),
+            Reading::Unreadable => "gap".to_owned(),
+            Reading::Error(answer) => match answer.error {
+                Some(AnswerError::UnreadReply(form)) => format!("{form:?}"),
+                Some(
+                    AnswerError::Trailers { grpc_status }
+                    | AnswerError::Response { grpc_status: Some(grpc_status), .. },
+                ) => grpc_status.to_string(),
+                other => panic!("{other:?}"),
+            },
+        };
+        assert_eq!(found, *expected, "{case}");
+    }
+}
+
+#[test]
+fn the_order_of_the_fields_shows_a_reply_of_envoy() {
+    let denied = whole(b"\x88\xcf\xc2\xc1\xbe\xcb\xc3");
+    check(
+        &[head(b"\x88\xce\xcd\xc5\x61\x03Thu\xcb")],
+        &[
+            ("no connection", &[whole(b"\x88\xcf\xc5\xc0\xbe\xcb")], "Own"),
+            ("no route", &[whole(b"\x88\xcf\xbf\xbe\xcb")], "Own"),
+            ("a denial", &[denied, denied], "MaybeForwarded"),
+            ("after another time", &[whole(b"\x88\xcf\xc2\xc1\xbe\xcb\xc6"), denied, denied], "Forwarded"),
+            ("with a new time", &[whole(b"\x88\xcf\xc2\xc1\xbe\xcb\x7f\x04\x0225")], "Forwarded"),
+            ("NOT_FOUND", &[whole(b"\x88\xcf\xc8\xc7\xc3\xbe\xcb")], "gap"),
+            ("a time instead of a message", &[whole(b"\x88\xcf\xc8\x7f\x04\x012\xbf\xcc")], "gap"),
+            (
+                "an application's date",
+                &[whole(b"\x88\xc8\xc7\xcf\xbe\xc3\xcb"), whole(b"\x88\xc8\xc7\xcf\xbe\xc6\xcb")],
+                "MaybeForwarded",
+            ),
+            ("an empty HTTP answer", &[whole(b"\x88\xcf\x0f\x0d\x010\xbe\xcb")], "gap"),
+        ],
+    );
+}
+
+#[test]
+fn one_message_shows_the_trailers_of_a_success() {
+    let success = unary(b"\xca\xc9");
+    check(
+        &[],
+        &[
+            ("Envoy", &[success], "success"),
+            ("grpcio", &[unary(b"\xbe\x00\x0cgrpc-message\x00")], "success"),
+            ("a new trailer", &[success, unary(b"\xca\xc9\x7e\x02id"), unary(b"\xcb\xca")], "success"),
+            ("an evicted status", &[success, unary(b"\x7e\x010\xca")], "success"),
+            ("a stream that ends alike", &[success, stream(b"\xca\xc9")], "success"),
+            ("only streams", &[stream(b"\xca\xc9")], "gap"),
+            ("other entries", &[success, unary(b"\xc5\xc4")], "gap"),
+            ("a text", &[unary(b"\xbe\x00\x0cgrpc-message\x07db down")], "gap"),
+            ("an unnamed text", &[unary(b"\xc5\x7e\x07db down")], "gap"),
+            ("a new number", &[unary(b"\x7e\x0213\xca")], "gap"),
+            ("a known success", &[unary(b"\x40\x0bgrpc-status\x010"), success], "gap"),
+            ("a broken block", &[unary(b"\xca\x80")], "gap"),
+        ],
+    );
+}
+
+#[test]
+fn the_content_type_shows_how_far_missed_blocks_have_moved_the_table() {
+    let start = [
+        head(b"\x88\x40\x0ccontent-type\x10application/grpc\x40\x14grpc-accept-encoding\x04gzip"),
+        unary(b"\x40\x0bgrpc-status\x010"),
+        whole(b"\x88\xc0\x40\x0bgrpc-status\x015"),
+        whole(b"\x88\xc1\x40\x0bgrpc-status\x0214"),
+    ];
+    let filled = (END_HEADERS | END_STREAM, BEGUN | NOTHING_MISSED, &b"\xbf"[..]);
+    check(
+        &start,
+        &[
+            ("not moved", &[MISSED, whole(b"\x88\xc2\xbe")], "14"),
+            ("moved", &[MISSED, whole(b"\x88\xc3\xbf")], "14"),
+            ("a missed status", &[MISSED, whole(b"\x88\xc3\xbe")], "gap"),
+            ("a head", &[MISSED, head(b"\x88\xc4\xc3"), unary(b"\xc0")], "14"),
+            ("two misses", &[MISSED, unary(b"\x40\x01a\x00"), MISSED, whole(b"\x88\xc4\xc1")], "5"),
+            ("before a head", &[MISSED, unary(b"\xbe"), unary(b"\xbe")], "gap"),
+            ("an evicted content type", &[MISSED, whole(b"\x88\xbf\xbe")], "gap"),
+            ("moved too far", &[MISSED, whole(b"\x88\xe2\xde")], "gap"),
+            ("a place that varies", &[whole(b"\x88\xbe\xc2"), MISSED, whole(b"\x88\xc2\xbe")], "gap"),
+            ("a repeated segment", &[MISSED, unary(b"\x40\x01a\x00"), filled], "14"),
+            ("one of two", &[MISSED, unary(b"\xbe"), MISSED, unary(b"\xbe"), filled], "gap"),
+        ],
+    );
+}
