@@ -8,6 +8,7 @@ mod degraded;
 mod http_server;
 mod outages;
 mod pods;
+mod secrets;
 mod shipped;
 
 use std::collections::BTreeSet;
