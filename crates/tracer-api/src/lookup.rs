@@ -5,7 +5,7 @@ use tracer_engine::socket::{self, LookupResult};
 use tracer_istio::verdict::{FixGoal, VerdictText};
 
 impl From<&socket::Lookup> for Lookup {
-    fn from(socket::Lookup { name, result, other_names, is_tcp }: &socket::Lookup) -> Self {
+    fn from(socket::Lookup { name, result, other_names, is_tcp, has_worked: _ }: &socket::Lookup) -> Self {
         let transport = if *is_tcp { "tcp" } else { "udp" }.into();
         Self { name: name.clone(), result: result.code().into(), transport, other_names: *other_names }
     }

@@ -5,6 +5,7 @@ use crate::classify::{Classification, Classifier, Decision};
 use crate::failure::FailureTracker;
 use crate::flow::{FlowTable, FlowView, LegKey, ReportedVerdict};
 use crate::network_policy::{self, PolicyJudge};
+use crate::noise::{OptionalNames, StrayClients};
 use crate::proxy_logs::add_proxy_logs;
 use crate::record::{Attribution, EvidenceKind, EvidenceLine, FlowEnd, FlowId, FlowRecord, LegKind, Record};
 use crate::{Engine, ambient, emit_end, stale_address};
@@ -46,10 +47,10 @@ enum Step {
 /// The steps in their order, each with the occasions on which it runs. A comment gives the reason for the others.
 ///
 /// `Drain` runs every step of `Due`, so that a flow's verdict does not depend on where a tape ends. `Connecting` only gets a
-/// candidate, because its verdict is always `undetermined`. `SidecarAddress`, whose call never leaves the pod, and
-/// `Lookup`, which has no connection, run no step.
+/// candidate, because its verdict is always `undetermined`. `SidecarAddress`, whose call never leaves the pod, runs no
+/// step. `Lookup` has no connection, and runs only a step of its own.
 const STEPS: &[(Step, &[Occasion])] = {
-    use Occasion::{Connecting, Drain, Due, Failure, TunnelDenial, UnmatchedSyn};
+    use Occasion::{Connecting, Drain, Due, Failure, Lookup, TunnelDenial, UnmatchedSyn};
     use Step::{OnFlow, OnRecord};
     &[
         // These two replace a verdict that fits no outcome. A `TunnelDenial` exists only if a denial fits.
@@ -91,6 +92,9 @@ const STEPS: &[(Step, &[Occasion])] = {
         ),
         // The other occasions always have a reason, or are no rejection.
         (OnRecord(|pass, record| add_proxy_logs(pass.index, record)), &[Due, Drain, Failure]),
+        // A gateway accepts no connection on the other occasions.
+        (OnRecord(|pass, record| pass.stray_clients.judge(record)), &[Due, Drain, Failure]),
+        (OnRecord(|pass, record| pass.optional_names.judge(pass.index, pass.failures.timeline(), record)), &[Lookup]),
     ]
 };
 
@@ -116,6 +120,8 @@ struct Pass<'e> {
     classifier: &'e mut Classifier,
     failures: &'e mut FailureTracker,
     policies: &'e mut PolicyJudge,
+    stray_clients: &'e mut StrayClients,
+    optional_names: &'e mut OptionalNames,
     reads_payload: bool,
     reads_dns: bool,
     is_blind: bool,
@@ -191,6 +197,8 @@ impl Engine {
             classifier: &mut self.classifier,
             failures: &mut self.failures,
             policies: &mut self.policies,
+            stray_clients: &mut self.stray_clients,
+            optional_names: &mut self.optional_names,
             reads_payload: self.reads_payload,
             reads_dns: self.reads_dns,
             is_blind: self.is_blind,

@@ -24,6 +24,7 @@ pub mod record;
 mod lookups;
 mod missing_facts;
 mod network_policy;
+mod noise;
 mod proxy_logs;
 mod shedding;
 mod sidecar_address;
@@ -68,6 +69,8 @@ pub struct Engine {
     shed_tallies: ShedTallies,
     missing_facts: MissingFacts,
     policies: PolicyJudge,
+    stray_clients: noise::StrayClients,
+    optional_names: noise::OptionalNames,
     /// The value of [`EngineConfig::first_bytes`].
     reads_payload: bool,
     /// The value of [`EngineConfig::dns`].
@@ -225,6 +228,8 @@ impl Engine {
             shed_tallies: ShedTallies::default(),
             missing_facts: MissingFacts::default(),
             policies: PolicyJudge::default(),
+            stray_clients: noise::StrayClients::default(),
+            optional_names: noise::OptionalNames::default(),
             reads_payload: first_bytes,
             reads_dns: dns,
             is_blind: false,
@@ -416,6 +421,8 @@ impl Engine {
         self.former_endpoints.record(&self.index, at, delta);
         self.failures.note_facts(&self.index, at, delta);
         self.policies.note_facts(&self.index, at, delta);
+        self.stray_clients.note_facts(delta);
+        self.optional_names.note_time(at);
         self.index.apply(at, delta);
         if let Delta::OnDemand(change) = delta {
             let has_pod = |ip| self.index.pod_at(ip, at).is_some();

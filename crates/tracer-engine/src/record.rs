@@ -156,6 +156,12 @@ pub struct Failure {
 }
 
 impl FlowRecord {
+    /// Returns the evidence that a healthy cluster has this failure too.
+    pub fn find_noise(&self) -> Option<EvidenceKind> {
+        let mut kinds = self.evidence.iter().map(|line| line.kind);
+        kinds.find(|kind| matches!(kind, EvidenceKind::StrayClient | EvidenceKind::OptionalName))
+    }
+
     /// Returns the reason and cause for which to look for a fix. Without a reason, that is the only candidate that a
     /// change of objects can repair. An undetermined flow has one only if no candidate is a route that works.
     pub fn reason_to_repair(&self) -> Option<CandidateReason> {
@@ -413,6 +419,10 @@ pub enum EvidenceKind {
     NetworkPolicy,
     /// The daemon's cgroup mount lacked pods of its node.
     Blind,
+    /// A scanner or a broken client outside the cluster has failed at a gateway.
+    StrayClient,
+    /// The pod gets along without the DNS name that it has missed.
+    OptionalName,
     /// The call has bypassed a waypoint or ztunnel. The text explains the flow's symptom.
     Bypass,
 }

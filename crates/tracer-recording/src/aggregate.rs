@@ -137,6 +137,8 @@ struct CoarseKey<'r> {
     repeated_syn: bool,
     /// Whether the first request got an error or no answer. Such a flow must not be counted as one that worked.
     lacks_success: bool,
+    /// An outage must not share a record with stray clients.
+    noise: Option<EvidenceKind>,
     /// The result of a DNS look-up. Not all results have a reason.
     lookup: Option<LookupResult>,
 }
@@ -321,6 +323,7 @@ impl RecordLimiter {
             is_interim,
             repeated_syn: record.syn_retransmits > 0,
             lacks_success: record.evidence.iter().any(|line| line.kind == EvidenceKind::NoSuccess),
+            noise: record.find_noise(),
             lookup: lookup.as_ref().map(|lookup| lookup.result),
         };
         let fine = FineKey {

@@ -134,6 +134,8 @@ impl PublicCode for EvidenceKind {
             Self::NoSuccess => "no-success",
             Self::Masqueraded => "masqueraded",
             Self::Blind => "blind",
+            Self::StrayClient => "stray-client",
+            Self::OptionalName => "optional-name",
             Self::Bypass => "bypass",
             Self::NetworkPolicy => "network-policy",
         }

@@ -30,6 +30,8 @@ pub struct Lookup {
     /// Whether `name` is only an example, because the container has too many names that fail.
     pub other_names: bool,
     pub is_tcp: bool,
+    /// Whether the probes have seen the container get an address for this name.
+    pub has_worked: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]

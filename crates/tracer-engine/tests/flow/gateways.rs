@@ -330,3 +330,60 @@ fn attributes_a_client_behind_a_node_port_to_the_node() {
     // pod's Services have only one target port, so the engine can take the port from the facts.
     assert_eq!(call.server.port, 8080);
 }
+
+/// Plays groups of calls, a second apart: the number of a client, its host, and `+` for a call that works, `-` for one
+/// with HTTP/1.0, `.` for a minute's pause, or `D` for a day's. The client 0 is a pod.
+/// Returns `s` for each failure of a stray client, and `O` for an outage's.
+fn judge_outsiders(cluster: Cluster, calls: &[(u32, &str, &str)]) -> String {
+    let mut lab = Lab::new(cluster);
+    for (client, host, signs) in calls {
+        for sign in signs.chars() {
+            let (sent, got) = match sign {
+                '+' => (payloads::http(host), payloads::app_response(200)),
+                '-' => (Payload::Http10 { host: Some((*host).into()) }, Payload::HttpResponse(own_answer(426, None))),
+                pause => {
+                    lab.wire.advance(Duration::from_mins(if pause == 'D' { 25 * 60 } else { 1 }));
+                    continue;
+                }
+            };
+            let client = if *client == 0 { lab.app_process(PLAIN) } else { outsider(*client) };
+            let mut conn = open(&mut lab, client, &sent);
+            lab.wire.send(&mut conn, Sender::Server, &got);
+            lab.wire.close(&conn, Sender::Client);
+            lab.wire.advance(Duration::from_secs(1));
+        }
+    }
+    let records = lab.records_of(&[GATEWAY]);
+    let failed = flows(&records).into_iter().filter(|flow| flow.failure.is_some());
+    failed.map(|flow| if flow.find_noise().is_some() { 's' } else { 'O' }).collect()
+}
+
+#[test]
+fn tells_stray_clients_from_an_outage() {
+    const SHOP: &str = "shop.example";
+    const MANY: &str = "++++++++++++";
+    for (what, calls, expected) in [
+        ("a few among users", &[(1, SHOP, "+++-+++-+++-+++-")][..], "ssss"),
+        ("a pod of ours", &[(1, SHOP, MANY), (0, SHOP, "-")], "O"),
+        ("one client's burst", &[(1, SHOP, "+"), (2, SHOP, "+"), (3, SHOP, "------")], "ssssss"),
+        ("most users behind a load balancer", &[(1, SHOP, "+--+--+--")], "ssOOOO"),
+        ("all users since before the start", &[(1, SHOP, "----")], "ssOO"),
+        ("all users in a quiet time", &[(1, SHOP, MANY), (2, SHOP, ".-.-.-.-")], "ssOO"),
+        ("a small host", &[(1, SHOP, "+"), (2, "big.example", MANY), (1, SHOP, "----")], "ssOO"),
+        ("a host of yesterday", &[(1, SHOP, "+D"), (2, "big.example", MANY), (1, SHOP, "----")], "ssss"),
+        ("a made-up host", &[(1, SHOP, MANY), (2, "other.example", "----")], "ssss"),
+    ] {
+        assert_eq!(judge_outsiders(cluster_with_routes("HTTP"), calls), expected, "{what}");
+    }
+}
+
+#[test]
+fn a_configured_host_has_its_outage_beside_a_flood_of_other_hosts() {
+    let mut cluster = cluster_with_routes("HTTP");
+    let Some(Fact::VirtualService(routes)) = cluster.facts.last_mut() else { unreachable!() };
+    routes.hosts = vec!["shop.example".into(), "*.made-up.example".into()];
+    let hosts: Vec<_> = (0..1100).map(|number| format!("{number}.made-up.example")).collect();
+    let mut calls = vec![(3, "203.0.113.7", "----")];
+    calls.extend(hosts.iter().map(|host| (1, &**host, "+")).chain([(2, "shop.example", "----")]));
+    assert_eq!(judge_outsiders(cluster, &calls), "ssssssOO", "the first four are a scan of the idle gateway");
+}

@@ -53,7 +53,7 @@ fn event(name: &str, result: LookupResult, server: &str) -> LookupEvent {
     let owner = SocketOwner { uid: 2000, ..SocketOwner::default() };
     let socket = Socket { cookie: Cookie(0), local: endpoint("10.244.1.40:4000"), remote: endpoint(server), owner };
     let (at, lookup) =
-        (Ktime(0) + Duration::from_mins(1), Lookup { name: name.into(), result, other_names: false, is_tcp: false });
+        (Ktime(0) + Duration::from_mins(1), Lookup { name: name.into(), result, other_names: false, is_tcp: false, has_worked: false });
     LookupEvent { at, since: at, socket, lookup, count: 3, has_denial: result.is_denial(), stopped_at: None }
 }
 
@@ -89,6 +89,47 @@ fn verdict(record: &FlowRecord) -> String {
 
 fn details(record: &FlowRecord) -> &str {
     record.failure.as_ref().map_or("", |failure| &failure.details)
+}
+
+/// Returns whether the engine takes a name for optional that is missed at this minute.
+fn is_optional(engine: &mut Engine, name: &str, minute: u64, has_worked: bool) -> bool {
+    let at = Ktime(0) + Duration::from_mins(minute);
+    let (mut event, mut found) = (LookupEvent { at, since: at, ..event(name, NoSuchName, DNS) }, None);
+    event.lookup.has_worked = has_worked;
+    engine.handle(Input::Lookup(event), &mut |record| {
+        if let Record::Failure(record) = record {
+            found = Some(record.find_noise().is_some());
+        }
+    });
+    found.expect("a record of the look-up")
+}
+
+#[test]
+fn a_name_is_optional_only_if_a_ready_pod_has_always_missed_it() {
+    let mut watching = engine(&cluster());
+    for (name, minute, has_worked, expected) in [
+        ("flags.example.com", 1, false, true),
+        ("sevrer", 1, false, false),
+        ("gone.example.com", 1, true, false),
+        ("gone.example.com", 2, false, false),
+        ("pooled.example.com", 30, false, false),
+        ("flags.example.com", 100, false, true),
+        ("flags.example.com", 300, false, false),
+    ] {
+        assert_eq!(is_optional(&mut watching, name, minute, has_worked), expected, "{name} at {minute}");
+    }
+    let mut unready = cluster();
+    for fact in &mut unready.facts {
+        if let Fact::Pod(pod) = fact {
+            pod.ready = false;
+        }
+    }
+    assert!(!is_optional(&mut engine(&unready), "flags.example.com", 1, false));
+    let mut full = engine(&cluster());
+    assert_eq!(
+        (0..5000).filter(|number| is_optional(&mut full, &format!("n{number}.example.com"), 1, false)).count(),
+        4096
+    );
 }
 
 /// The name, the cause of its NXDOMAIN, and the end of the record's text.

@@ -344,7 +344,7 @@ reasons! {
         log "No line in any access log. The client sees `connection refused`.",
         confirm [GATEWAY_LISTENERS, GATEWAYS];
     GatewayHandshakeFailed = "gateway-handshake-failed": Rejected, Configuration, Predicted, alerts [Rejected], traits []
-        "The gateway closed the connection during the TLS handshake."
+        "The TLS handshake between the client and the gateway failed."
         "Check the server name against the hosts of the Gateway's servers, and whether the gateway has their certificates."
         log "Gateway: `0 NR filter_chain_not_found` for a server name that it lacks. A missing certificate leaves no line.",
         confirm [GATEWAY_LISTENERS, "istioctl proxy-config secret SERVER   # a missing certificate is WARMING"];

@@ -199,7 +199,7 @@ impl ClientLookups {
     }
 
     fn add_unread(&mut self, socket: Socket, count: u64, at: Ktime) {
-        let lookup = Lookup { name: "".into(), result: LookupResult::Unread, other_names: false, is_tcp: false };
+        let lookup = Lookup { name: "".into(), result: LookupResult::Unread, other_names: false, is_tcp: false, has_worked: false };
         self.add_event(LookupEvent { at, since: at, socket, lookup, count, has_denial: false, stopped_at: None });
     }
 
@@ -226,11 +226,12 @@ impl ClientLookups {
             self.failed.remove(position);
         }
         let other_names = self.failed.len() >= MAX_FAILED_NAMES;
+        let has_worked = search.steps().any(|step| table.state(step.last.key).worked_at != [0; 2]);
         let event = LookupEvent {
             at,
             since: search.first().first_asked,
             socket: deciding.socket,
-            lookup: Lookup { name, result: deciding.result, other_names, is_tcp: deciding.is_tcp },
+            lookup: Lookup { name, result: deciding.result, other_names, is_tcp: deciding.is_tcp, has_worked },
             count: 1,
             has_denial: search.steps().any(|step| step.last.result.is_denial()),
             stopped_at: has_stopped.then(|| tracer_text::object_name(&deciding.name)),

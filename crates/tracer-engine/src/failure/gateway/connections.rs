@@ -20,6 +20,7 @@ use tracer_istio::walk::outcome::{Call, CallSource, Caveat, Circumstances, Clien
 
 /// A gateway without a certificate closes as soon as it has the ClientHello.
 const AT_ONCE: Duration = Duration::from_secs(1);
+const CLIENT_ALERT: &str = "the client sends an alert, as for a certificate that it does not accept";
 
 /// What the client's connection showed.
 struct Connection<'a> {
@@ -171,8 +172,7 @@ impl<'a> Connection<'a> {
             }
             (Some(Payload::TlsAnswer { alert: false, .. }), _) => match (terminated?, self.alert_by) {
                 (outcome, Some(Side::Client)) => {
-                    let what = "the client sends an alert, as for a certificate that it does not accept";
-                    observed(handshake(None), true, what, certificate_field(outcome))
+                    observed(handshake(None), true, CLIENT_ALERT, certificate_field(outcome))
                 }
                 (_, Some(Side::Server)) if !without_certificate.is_empty() => {
                     Some(Rejection::Simulated(without_certificate, Basis::Observed))
@@ -300,6 +300,11 @@ fn reject(
             failure.response_flag = answered.and_then(|one| one.reason.response_flag(one.cause));
             verdict.basis = if is_certain { Basis::Observed } else { Basis::Predicted };
             verdict.candidates = if is_certain { Vec::new() } else { candidates };
+            if what == CLIENT_ALERT {
+                "The client ended it with an alert. Check the certificate's dates, names and chain, and which \
+                 authorities the client trusts."
+                    .clone_into(&mut failure.details);
+            }
             let kind = if status.is_some() { EvidenceKind::Answer } else { EvidenceKind::Closed };
             result.evidence.push(EvidenceLine { kind, leg: LegKind::App, text: what.into() });
             let field = field.as_ref().map(ObjectField::to_string);

@@ -144,6 +144,15 @@ fn a_failed_search_counts_once_under_the_name_that_was_asked() {
 }
 
 #[test]
+fn reports_whether_a_missing_name_has_worked() {
+    let mut resolver = Resolver::default();
+    resolver.table.states.insert(hash("gone.example"), NameState { worked_at: [1, 0], ..NameState::default() });
+    let now = resolver.fail("gone.example").fail("never.example").wait(20_000).now();
+    let events = resolver.tracker.conclude(now, &resolver.table);
+    assert_eq!(events.iter().map(|event| event.lookup.has_worked).collect::<Vec<_>>(), [true, false]);
+}
+
+#[test]
 fn counts_searches_that_run_at_the_same_time() {
     let mut resolver = Resolver::default();
     for domain in DOMAINS.into_iter().chain([""]) {

@@ -26,6 +26,8 @@ pub(in crate::tape) struct LookupLine {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     other_names: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_worked: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     tcp: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     denial: bool,
@@ -53,7 +55,7 @@ impl From<&LookupEvent> for LookupLine {
     fn from(LookupEvent { at, since, socket, lookup, count, has_denial, stopped_at }: &LookupEvent) -> Self {
         let Socket { cookie: _, local, remote, owner } = *socket;
         let SocketOwner { netns, uid, mark, cgroup, has_proxy_group, .. } = owner;
-        let Lookup { name, result, other_names, is_tcp } = lookup.clone();
+        let Lookup { name, result, other_names, is_tcp, has_worked } = lookup.clone();
         Self {
             at: at.0,
             since: since.0,
@@ -68,6 +70,7 @@ impl From<&LookupEvent> for LookupLine {
             result: ResultCode(result),
             count: *count,
             other_names,
+            has_worked,
             tcp: is_tcp,
             denial: *has_denial,
             stopped_at: stopped_at.clone(),
@@ -91,6 +94,7 @@ impl From<LookupLine> for LookupEvent {
             result,
             count,
             other_names,
+            has_worked,
             tcp,
             denial,
             stopped_at,
@@ -102,7 +106,13 @@ impl From<LookupLine> for LookupEvent {
             at: Ktime(at),
             since: Ktime(since),
             socket: Socket { cookie: Cookie(0), local, remote, owner },
-            lookup: Lookup { name: tracer_text::object_name(&name), result: result.0, other_names, is_tcp: tcp },
+            lookup: Lookup {
+                name: tracer_text::object_name(&name),
+                result: result.0,
+                other_names,
+                is_tcp: tcp,
+                has_worked,
+            },
             count,
             has_denial: denial,
             stopped_at: stopped_at.map(|name| tracer_text::object_name(&name)),

@@ -34,7 +34,7 @@ pub(crate) fn drops() -> impl Iterator<Item = KernelEvent> {
         let owner = SocketOwner { netns: NetNs(3), uid: 4, mark: 5, has_proxy_group: flag, ..SocketOwner::default() };
         let socket =
             Socket { cookie: Cookie(0), local: Endpoint::new([10, 244, 0, 2].into(), 4000), remote: server, owner };
-        let lookup = Lookup { name: "sevrer".into(), result, other_names: flag, is_tcp: !flag };
+        let lookup = Lookup { name: "sevrer".into(), result, other_names: flag, is_tcp: !flag, has_worked: flag };
         KernelEvent::Lookup(LookupEvent {
             at: Ktime(9),
             since: Ktime(8),

@@ -1,0 +1,208 @@
+//! Decides whether an outside client that fails at a gateway is a stray client, or part of an outage
+//! (`docs/failures.md#stray-clients`).
+//!
+//! One connection cannot show this: a client that distrusts a good certificate acts like one that gets an expired one.
+//! The other connections to the same host decide.
+
+use crate::record::{Attribution, EvidenceKind, EvidenceLine, FlowRecord, LegKind, Reporter, Traffic, VerdictScope};
+use std::collections::{HashMap, VecDeque};
+use std::net::IpAddr;
+use std::time::Duration;
+use tracer_istio::mesh::facts::{Delta, Fact, Kind, ObjectKey};
+use tracer_istio::net::{Ktime, Name};
+use tracer_istio::verdict::{Basis, Cause, Class, Reason};
+
+/// The number of calls among which the share of failures is taken.
+const RECENT_CALLS: usize = 64;
+/// Fewer failures have no share.
+const MIN_FAILURES: usize = 3;
+/// The number of client addresses that are compared, and how long each counts.
+const RECENT_CLIENTS: usize = 16;
+const CLIENT_LIFETIME: Duration = Duration::from_mins(1);
+/// After this time without a success, a few equal failures outweigh all earlier successes.
+const STANDSTILL: Duration = Duration::from_secs(10);
+/// How long a success shows that a host is ours.
+const HOST_LIFETIME: Duration = Duration::from_hours(24);
+/// The size of each table of histories. A configured host without room for its history has no stray clients.
+const MAX_HISTORIES: usize = 1024;
+const SWEEP_INTERVAL: Duration = Duration::from_mins(1);
+
+/// The namespace and the name of a gateway's workload, and a host. The empty host stands for all hosts.
+type HistoryKey = (Name, Name, Name);
+type ClientFault = (Reason, Option<Cause>);
+
+#[derive(Debug, Default)]
+pub(crate) struct StrayClients {
+    /// The hosts in each Gateway, and in each route of a gateway.
+    objects: HashMap<(Kind, ObjectKey), Vec<Name>>,
+    /// How often `objects` has each host.
+    configured: HashMap<Name, usize>,
+    /// The histories of whole gateways, and of hosts that are or were configured.
+    own: HashMap<HistoryKey, CallHistory>,
+    /// The histories of hosts that have worked by a wildcard. Any client can fill this table.
+    wildcard: HashMap<HistoryKey, CallHistory>,
+    swept: Ktime,
+}
+
+#[derive(Debug, Default)]
+struct CallHistory {
+    /// The newest call is first. A failed call has its host, and one that worked has `None`.
+    calls: VecDeque<Option<Name>>,
+    /// The latest call of each client.
+    clients: VecDeque<(IpAddr, Ktime, Option<Name>)>,
+    worked: Option<Ktime>,
+    /// The latest fault, and how often it has come in a row.
+    run: Option<(ClientFault, usize)>,
+    used: Ktime,
+    /// Whether a call has worked that named no host, or an address.
+    has_served_address: bool,
+}
+
+impl StrayClients {
+    pub(crate) fn note_facts(&mut self, delta: &Delta) {
+        let has_hosts = |kind: Kind| kind.is_route() || matches!(kind, Kind::IstioGateway | Kind::Gateway);
+        let (key, hosts) = match (delta, delta.fact()) {
+            (Delta::Remove(kind, key), _) if has_hosts(*kind) => ((*kind, key.clone()), Vec::new()),
+            (_, Some(fact)) if has_hosts(fact.kind()) => ((fact.kind(), fact.key()), list_hosts(fact)),
+            _ => return,
+        };
+        for host in &hosts {
+            *self.configured.entry(host.clone()).or_default() += 1;
+        }
+        let earlier = if hosts.is_empty() { self.objects.remove(&key) } else { self.objects.insert(key, hosts) };
+        for host in earlier.into_iter().flatten() {
+            if let Some(count @ 2..) = self.configured.remove(&host) {
+                self.configured.insert(host, count - 1);
+            }
+        }
+    }
+
+    /// Notes a call to a gateway, and marks its record if it is a stray client's failure.
+    pub(crate) fn judge(&mut self, record: &mut FlowRecord) {
+        if self.add_call(record) == Some(true) {
+            let text = "an outside client can cause this failure by itself, and the other calls show no outage".into();
+            record.evidence.push(EvidenceLine { kind: EvidenceKind::StrayClient, leg: LegKind::App, text });
+        }
+    }
+
+    /// Returns whether the client is a stray one, or `None` if the question does not arise.
+    fn add_call(&mut self, record: &FlowRecord) -> Option<bool> {
+        let visit = record.gateway.as_deref().filter(|_| record.traffic == Traffic::App)?;
+        let fault = find_client_fault(record);
+        let has_worked = record.verdict.reason == Some(Reason::ToGateway)
+            && record.verdict.basis == Basis::Observed
+            && record.scope != VerdictScope::Failure
+            && !visit.backends.is_empty();
+        if fault.is_none() && !has_worked {
+            return None;
+        }
+        self.sweep(record.at);
+        let (host, now) = (visit.host.clone().unwrap_or_default(), record.at);
+        let key_of = |host| (visit.pod.pod.namespace.clone(), visit.pod.workload.name.clone(), host);
+        let whole = find_or_add(&mut self.own, key_of(Name::default()))?;
+        whole.add(record, &host, fault);
+        let is_common = fault.is_some() && whole.is_mostly_failing(&host, now);
+        if !is_name(&host) {
+            // Scanners know only the address, so they are the majority at every idle gateway.
+            return fault.map(|_| !is_common || visit.backends.is_empty() && !whole.has_served_address);
+        }
+        let (key, is_configured) = (key_of(host.clone()), self.configured.contains_key(&host));
+        let history = if is_configured || self.own.contains_key(&key) {
+            find_or_add(&mut self.own, key)?
+        } else if has_worked || self.wildcard.contains_key(&key) {
+            find_or_add(&mut self.wildcard, key)?
+        } else {
+            return Some(!is_common);
+        };
+        history.add(record, &host, fault);
+        let is_ours = is_configured || history.worked.is_some_and(|at| now.since(at) < HOST_LIFETIME);
+        fault.map(|_| !(is_common || is_ours && (history.is_mostly_failing(&host, now) || history.has_stopped(now))))
+    }
+
+    fn sweep(&mut self, now: Ktime) {
+        if now.since(self.swept) >= SWEEP_INTERVAL {
+            self.swept = now;
+            self.own.retain(|_, history| now.since(history.used) < HOST_LIFETIME);
+            // A made-up host rarely comes twice.
+            let min_calls = if self.wildcard.len() < MAX_HISTORIES { 0 } else { MIN_FAILURES };
+            self.wildcard.retain(|_, own| now.since(own.used) < HOST_LIFETIME && own.calls.len() >= min_calls);
+        }
+    }
+}
+
+impl CallHistory {
+    fn add(&mut self, record: &FlowRecord, host: &Name, fault: Option<ClientFault>) {
+        let count = record.failure.as_ref().map_or(1, |failure| failure.count.min(RECENT_CALLS as u64) as usize);
+        let (call, client) = (fault.map(|_| host.clone()), record.client.ip);
+        self.calls.truncate(RECENT_CALLS - count);
+        (0..count).for_each(|_| self.calls.push_front(call.clone()));
+        // The users behind a load balancer share its address, so an address can both work and fail.
+        self.clients.retain(|(ip, _, own)| (*ip, own.is_some()) != (client, call.is_some()));
+        self.clients.truncate(RECENT_CLIENTS - 1);
+        self.clients.push_front((client, record.at, call));
+        let earlier = self.run.filter(|(own, _)| Some(*own) == fault).map_or(0, |(_, count)| count);
+        self.run = fault.map(|fault| (fault, earlier.saturating_add(count)));
+        self.used = record.at;
+        if fault.is_none() {
+            self.worked = Some(record.at);
+            self.has_served_address |= !is_name(host);
+        }
+    }
+
+    /// Returns whether at least half of the calls failed for this host, and no fewer clients than have worked.
+    fn is_mostly_failing(&self, host: &Name, now: Ktime) -> bool {
+        let failed = self.calls.iter().flatten().filter(|own| *own == host).count();
+        let count_clients = |call: Option<&Name>| {
+            self.clients.iter().filter(|(_, at, own)| own.as_ref() == call && now.since(*at) < CLIENT_LIFETIME).count()
+        };
+        failed >= MIN_FAILURES && 2 * failed >= self.calls.len() && count_clients(Some(host)) >= count_clients(None)
+    }
+
+    fn has_stopped(&self, now: Ktime) -> bool {
+        self.run.is_some_and(|(_, count)| count >= MIN_FAILURES)
+            && self.worked.is_none_or(|at| now.since(at) >= STANDSTILL)
+    }
+}
+
+fn is_name(host: &str) -> bool {
+    !host.is_empty() && !host.starts_with('[') && host.parse::<IpAddr>().is_err()
+}
+
+fn find_or_add(table: &mut HashMap<HistoryKey, CallHistory>, key: HistoryKey) -> Option<&mut CallHistory> {
+    if table.len() < MAX_HISTORIES { Some(table.entry(key).or_default()) } else { table.get_mut(&key) }
+}
+
+/// Returns the fault of a call from outside, if a client can cause it at a gateway with a correct configuration.
+fn find_client_fault(record: &FlowRecord) -> Option<ClientFault> {
+    use {Cause as C, Reason as R};
+    let FlowRecord { reporter, client, verdict, scope, gateway, .. } = record;
+    let is_outside =
+        *reporter == Reporter::Destination && matches!(client.identity, Attribution::External | Attribution::Node(_));
+    // The old connection of a load balancer shows neither its hosts nor the requests that work.
+    let is_comparable = *scope != VerdictScope::Failure || gateway.as_ref()?.host.is_some();
+    if !is_outside || !is_comparable || verdict.class != Class::Rejected {
+        return None;
+    }
+    let certain = verdict.reason.map(|reason| (reason, verdict.cause()));
+    let fault = certain.or_else(|| verdict.candidates.first().map(|own| (own.reason, own.cause)))?;
+    matches!(
+        fault,
+        (R::GatewayWrongProtocol | R::NotHttpOnHttpPort | R::TlsToHttpPort | R::RequestTooLarge | R::NoRoute, _)
+            | (R::GatewayUnknownHost | R::GatewayHandshakeFailed, None | Some(C::HostNotServed | C::RouteMissing))
+            | (_, Some(C::ServerNameUnknown | C::ServerNameMissing | C::ClientCertificateMissing))
+            | (_, Some(C::RequestUnfinished | C::TokenMissing | C::TokenMalformed | C::TokenExpired))
+    )
+    .then_some(fault)
+}
+
+fn list_hosts(fact: &Fact) -> Vec<Name> {
+    let hosts: Vec<&Name> = match fact {
+        Fact::IstioGateway(gateway) => gateway.servers.iter().flat_map(|server| &server.hosts).collect(),
+        Fact::Gateway(gateway) => gateway.listeners.iter().flat_map(|listener| &listener.hostname).collect(),
+        Fact::VirtualService(routes) if !routes.gateways.is_empty() => routes.hosts.iter().collect(),
+        Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TLSRoute(route) => route.hostnames.iter().collect(),
+        _ => Vec::new(),
+    };
+    // A server's host can begin with a namespace.
+    hosts.into_iter().filter_map(|host| host.rsplit('/').next()).map(|host| host.to_ascii_lowercase().into()).collect()
+}
