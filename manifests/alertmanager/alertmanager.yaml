@@ -1,7 +1,7 @@
 # Grouping and inhibition for mesh-tracer's alerts. In your Alertmanager's configuration:
 # 1. Nest `routes` under the route that gets these alerts today, such as your route for severity="warning", after its
 #    other children. Warnings inherit its receiver. If it matches alerts by name, add MeshTracerIstiodUnreachable,
-#    MeshTracerDaemonMissing and MeshTracerDaemonBehind, because they inhibit other alerts.
+#    MeshTracerJobCallsFailed, MeshTracerDaemonMissing and MeshTracerDaemonBehind, because they inhibit other alerts.
 # 2. Add the receiver `mesh-tracer-info` and the `inhibit_rules`. Leave out `your-receiver`, which is a placeholder.
 # `cluster` is an optional external label.
 route:
@@ -37,6 +37,10 @@ inhibit_rules:
 - source_matchers: ['alertname="MeshTracerRequestsFailed"', 'reason="route-timeout"', 'destination_workload!~"unknown|other|"']
   target_matchers: ['alertname="MeshTracerRequestsFailed"', 'reason="no-answer"']
   equal: [cluster, source_workload, source_workload_namespace, destination_workload, destination_workload_namespace]
+# The calls of a Job can also fail for long enough to have a rate.
+- source_matchers: ['alertname="MeshTracerJobCallsFailed"']
+  target_matchers: ['alertname=~"MeshTracer(FlowsRejected|FlowsUnanswered|RequestsFailed)"']
+  equal: [cluster, source_workload, source_workload_namespace, reason]
 # A NetworkPolicy drops packets. The alert on drops has no client.
 - source_matchers: ['alertname="MeshTracerFlowsRejected"', 'reason="network-policy-denied"', 'destination_workload!~"unknown|other|"']
   target_matchers: ['alertname="MeshTracerPacketsDropped"', 'reason="NETFILTER_DROP"']

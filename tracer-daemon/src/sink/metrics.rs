@@ -6,8 +6,10 @@
 //! counts therefore include records that are later lost because a queue is full. `DaemonMetrics` has the state of
 //! probes, facts and sinks. `Exposition` writes the metrics for a scrape.
 
+mod budget;
 mod daemon;
 mod flows;
+mod jobs;
 mod labels;
 mod shortcuts;
 

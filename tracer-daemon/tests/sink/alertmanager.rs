@@ -10,7 +10,8 @@ use std::time::Duration;
 use tracer_lab::prometheus::locate_program;
 
 /// The alerts of each page. Each `cluster` is a separate situation.
-const PAGES: [&[&str]; 9] = [
+const PAGES: [&[&str]; 10] = [
+    &["JobCallsFailed billing>?>db cluster=a subject=shop/db reason=refused"],
     &["IstiodUnreachable cluster=a subject=shop/istiod"],
     &[
         "RequestsFailed web>pg cluster=a subject=shop/pg reason=route-timeout",
@@ -30,7 +31,8 @@ const PAGES: [&[&str]; 9] = [
     ],
     &["FlowsUnanswered prometheus>mesh-tracer>? cluster=b subject=shop/mesh-tracer"],
 ];
-const WITHOUT_PAGE: [&str; 8] = [
+const WITHOUT_PAGE: [&str; 9] = [
+    "FlowsUnanswered billing>? cluster=a subject=shop/billing reason=refused",
     "FlowsUnanswered api>?>istiod cluster=a subject=shop/istiod traffic=control-plane",
     "RequestsFailed web>pg cluster=a subject=shop/pg reason=no-healthy-upstream",
     "RequestsFailed web>cart cluster=a subject=shop/cart cause=proxy-out-of-date",

@@ -11,7 +11,10 @@ use std::{env, fs};
 use tracer_daemon::sink::metrics::{
     self, DaemonMetrics, EventStage, Exposition, ExpositionFormat, FlowMetrics, MetricsOptions,
 };
-use tracer_engine::record::{DropsRecord, FlowEnd, FlowId, FlowOutcome, FlowRecord, Record, ShedRecord};
+use tracer_engine::record::{
+    Attribution, DropsRecord, EvidenceKind, EvidenceLine, FlowEnd, FlowId, FlowOutcome, FlowRecord, LegKind, Record,
+    ShedRecord, VerdictScope,
+};
 use tracer_engine::socket::ShedCounts;
 use tracer_istio::mesh::facts::Kind;
 use tracer_istio::net::Ktime;
@@ -21,8 +24,10 @@ use tracer_istio::verdict::{Cause, Class, Reason, Security};
 /// The next constant lists them.
 pub(crate) const CONTRACT: &str = "
 meshtracer_flows_total counter F class reason connection_security_policy traffic
-meshtracer_flow_rejections_total counter F reason cause traffic
-meshtracer_failures_total counter F reason cause traffic response_flags
+meshtracer_flow_rejections_total counter F reason cause traffic noise
+meshtracer_failures_total counter F reason cause traffic noise response_flags
+meshtracer_job_last_failure_timestamp_seconds gauge F reason cause traffic noise
+meshtracer_job_last_success_timestamp_seconds gauge F
 meshtracer_connect_duration_seconds histogram reporter class
 meshtracer_flow_bytes_total counter reporter class direction
 meshtracer_open_flows gauge reporter class
@@ -86,6 +91,9 @@ pub(crate) fn filled() -> Arc<Exposition> {
     flow_metrics.record(&Record::Flow(Box::new(flow)));
     flow_metrics.record(&Record::Failure(Box::new(failure(2))));
     flow_metrics.record(&Record::Failure(Box::new(application_error(1))));
+    for call in [healthy(), failure(1)] {
+        flow_metrics.record(&of_job("billing", 1, FlowRecord { scope: VerdictScope::Connection, ..call }));
+    }
     flow_metrics.record(&Record::End(end(7)));
     flow_metrics.record(&Record::Drops(drops("TCP_LISTEN_OVERFLOW", "web", 3)));
     flow_metrics.record(&shed("web", ShedCounts { connects: 9, error_answers: 2, ..ShedCounts::default() }));
@@ -506,4 +514,77 @@ fn failures_beyond_the_limit_of_series_keep_their_reason() {
     let series: Vec<_> = text.lines().filter(|line| line.starts_with("meshtracer_failures_total")).collect();
     assert!(series.len() <= 100 && series.iter().all(|line| line.contains("application-error")), "{series:?}");
     assert_eq!(series.iter().map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum::<u64>(), 2000);
+}
+
+pub(crate) fn mark(mut record: FlowRecord, kind: EvidenceKind) -> FlowRecord {
+    record.evidence.push(EvidenceLine { kind, leg: LegKind::App, text: "".into() });
+    record
+}
+
+/// Returns the record as that of a CronJob's call, which began at this second.
+fn of_job(name: &str, second: u64, mut record: FlowRecord) -> Record {
+    let Attribution::Pod(mut job) = pod("shop", name, name) else { unreachable!() };
+    job.workload.kind = "CronJob".into();
+    (record.client.identity, record.simulation.as_of) = (Attribution::Pod(job), Ktime(0) + Duration::from_secs(second));
+    if record.scope == VerdictScope::Failure {
+        Record::Failure(Box::new(record))
+    } else {
+        Record::Flow(Box::new(record))
+    }
+}
+
+#[test]
+fn keeps_the_order_of_a_jobs_calls_within_a_limit_and_for_a_while() {
+    let (mut flow_metrics, _, exposition) = register(10_000);
+    let count = |name| {
+        let text = exposition.encode(ExpositionFormat::Classic).unwrap();
+        text.matches(&format!("\nmeshtracer_job_last_{name}")).count()
+    };
+    for record in [Record::Flow(Box::new(rejected())), of_job("a", 1, application_error(1)), of_job("a", 1, failure(1))]
+    {
+        flow_metrics.record(&record);
+    }
+    assert_eq!(count(""), 0);
+    flow_metrics.record(&of_job("billing", 7, healthy()));
+    flow_metrics.record(&of_job("billing", 5, rejected()));
+    let text = exposition.encode(ExpositionFormat::Classic).unwrap();
+    let time = |name| sample(&text, &format!("meshtracer_job_last_{name}_timestamp_seconds"), &[]).unwrap();
+    assert!((time("success") - time("failure") - 2.0).abs() < 0.001, "{text}");
+    (0..1000).for_each(|number| flow_metrics.record(&of_job(&format!("job-{number}"), 9, healthy())));
+    assert_eq!((count("failure"), count("success")), (1, 256));
+    flow_metrics.tick(Ktime(0) + Duration::from_mins(17));
+    assert_eq!(count(""), 0);
+}
+
+#[test]
+fn healthy_series_neither_evict_nor_hide_those_of_failures() {
+    let (mut flow_metrics, _, exposition) = register(200);
+    let fail = |metrics: &mut FlowMetrics, numbers: std::ops::Range<u32>| {
+        for number in numbers {
+            let mut record = failure(1);
+            record.server.identity = pod("search", "es-0", &format!("failing-{number}"));
+            metrics.record(&Record::Failure(Box::new(record)));
+        }
+    };
+    let count = |text| exposition.encode(ExpositionFormat::Classic).unwrap().matches(text).count();
+    fail(&mut flow_metrics, 0..40);
+    for number in 0..300 {
+        let name = format!("client-{number}");
+        for mut record in [healthy(), application_error(1), mark(rejected(), EvidenceKind::StrayClient)] {
+            record.client.identity = pod("shop", &name, &name);
+            record.verdict.reason = Some(Reason::ALL[number % Reason::ALL.len()]);
+            flow_metrics.record(&Record::Flow(Box::new(record)));
+        }
+        flow_metrics.record(&Record::Drops(drops("TCP_CLOSE", &name, 1)));
+    }
+    fail(&mut flow_metrics, 40..100);
+    assert_eq!(
+        (count("failing-"), count(r#"reason="keep-alive-race",cause="unknown",traffic="app",noise="none""#)),
+        (90, 91)
+    );
+    assert_eq!(count(r#"traffic="other",noise="none""#), 0, "harmless counts must not look like failures");
+    flow_metrics.tick(Ktime(0) + Duration::from_mins(17));
+    assert_eq!(count("failing-"), 0);
+    fail(&mut flow_metrics, 100..190);
+    assert_eq!(count("failing-"), 90, "expired series free their room");
 }

@@ -1,30 +1,20 @@
 //! Metrics of flows and failures. The engine's thread updates them with every record.
-//!
-//! A cluster can have any number of workloads, but the number of series in a scrape must be bounded. All metric
-//! families with workload names in their labels therefore have one common limit. Each series is charged to the pod
-//! whose flow created it. When the limit is reached, pod A gets a new series only if some pod B has far more series
-//! than A. To make room, one of B's series is evicted. A flow that gets no series of its own is counted in a *shared
-//! series*, in which all workload names are replaced by `other`. Idle series expire.
 
+use super::budget::{BoundedFamily, KnownSeries, SeriesBudget, USED_PRECISION};
+use super::jobs::JobMetrics;
 use super::labels::{
     self, AttributionLabels, ByteLabels, DropLabels, FailureLabels, FlowLabels, LabelValue, MetricLabels,
     OverflowLabels, PeerLabels, ReasonLabels, RejectionLabels, ResetLabels, RevisionLabels, RouteLabels, ShedLabels,
 };
 use super::shortcuts::{RecentSeries, SeriesList};
-use prometheus_client::encoding::{EncodeLabelSet, EncodeMetric};
-use prometheus_client::metrics::TypedMetric;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::{Registry, Unit};
 use rustc_hash::FxHashMap;
-use std::any::Any;
-use std::collections::HashMap;
-use std::fmt::Debug;
-use std::hash::Hash;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tracer_api::PublicCode;
 use tracer_engine::record::{
@@ -33,7 +23,7 @@ use tracer_engine::record::{
 use tracer_engine::socket::ShedCounts;
 use tracer_istio::net::{Ktime, Name};
 use tracer_istio::verdict::{self, Class};
-use tracer_recording::fair::{FairStore, RecordOwner, Ticket};
+use tracer_recording::fair::RecordOwner;
 
 /// A series without an update for this long expires.
 const IDLE: Duration = Duration::from_mins(15);
@@ -44,9 +34,6 @@ const LISTEN_OVERFLOW: &str = "TCP_LISTEN_OVERFLOW";
 /// connections whose SYN had to be repeated.
 const CONNECT_SECONDS: [f64; 12] =
     [0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.05, 0.25, 1.0, 3.0, 10.0];
-/// The precision of `KnownSeries::used`, the time at which a series was last used. `used` is updated at most this
-/// often, so most flows only have to increment the counter of their series.
-const USED_PRECISION: Duration = Duration::from_secs(10);
 
 /// The name, the full name and the help text of the families for pods that are past their budget.
 const SHED_FAMILIES: [(&str, &str, &str); 2] = [
@@ -66,6 +53,7 @@ const SHED_FAMILIES: [(&str, &str, &str); 2] = [
 pub struct FlowMetrics {
     node: Name,
     budget: SeriesBudget,
+    jobs: JobMetrics,
     flows: BoundedFamily<FlowLabels>,
     rejections: BoundedFamily<RejectionLabels>,
     failures: BoundedFamily<FailureLabels>,
@@ -167,6 +155,7 @@ impl FlowMetrics {
         Self {
             node: node.clone(),
             budget: SeriesBudget::new(max_series, scraped),
+            jobs: JobMetrics::register(registry),
             flows,
             rejections,
             failures,
@@ -194,6 +183,9 @@ impl FlowMetrics {
     }
 
     pub fn record(&mut self, record: &Record) {
+        if let Record::Flow(call) | Record::Failure(call) = record {
+            self.jobs.record(call);
+        }
         match record {
             Record::Flow(flow) => self.count_flow(flow),
             Record::Failure(failure) => self.count_failure(failure),
@@ -248,6 +240,7 @@ impl FlowMetrics {
         self.expired = now;
         self.recent.clear();
         let before = Ktime(now.0.saturating_sub(IDLE.as_nanos() as u64));
+        self.jobs.expire(before);
         self.flows.expire(before, &mut self.budget);
         self.rejections.expire(before, &mut self.budget);
         self.failures.expire(before, &mut self.budget);
@@ -391,145 +384,5 @@ impl FlowMetrics {
 impl Drop for OpenFlowGuard {
     fn drop(&mut self) {
         self.0.dec();
-    }
-}
-
-/// Labels with the names of workloads. The number of series with such labels is bounded.
-pub(super) trait BoundedLabels: Clone + Eq + Hash + Debug + EncodeLabelSet + Send + Sync + 'static {
-    /// Returns the labels of the shared series that is used if these labels get no series of their own. Names become
-    /// `other`. Codes, such as the class and the reason, stay.
-    fn without_names(&self) -> Self;
-
-    /// Returns labels whose values are all `other`. The series with these labels is the last resort. It is used when
-    /// there is no room for another shared series.
-    fn all_other() -> Self;
-}
-
-/// The labels of a series, whichever family it belongs to.
-type AnyLabels = Arc<dyn Any + Send + Sync>;
-
-/// The common limit for the series of all families with workload names. Each series is charged to the pod whose flow
-/// created it.
-#[derive(Debug)]
-struct SeriesBudget {
-    series: FairStore<RecordOwner, AnyLabels>,
-    /// The number of shared series that can still be created. Few are needed, because they have no workload names and
-    /// differ only in codes such as the class and the reason.
-    shared: usize,
-    /// Evicted series that are not yet removed from their families.
-    evicted: Vec<AnyLabels>,
-    /// Time of the last scrape.
-    scraped: Arc<AtomicU64>,
-}
-
-/// A family of counters. The series of all such families count towards one `SeriesBudget`.
-#[derive(Debug)]
-struct BoundedFamily<L: BoundedLabels> {
-    family: Family<L, Counter>,
-    known: HashMap<Arc<L>, KnownSeries>,
-    /// The number of updates that were counted in a shared series.
-    limited: Counter,
-}
-
-#[derive(Debug)]
-struct KnownSeries {
-    counter: Counter,
-    created: Ktime,
-    used: Ktime,
-    /// The entry of this series in `SeriesBudget::series`, or `None` for a shared series. Shared series are never
-    /// removed, so that their counts never decrease.
-    ticket: Option<Ticket>,
-}
-
-impl SeriesBudget {
-    fn new(limit: usize, scraped: Arc<AtomicU64>) -> Self {
-        let shared = (limit / 10).min(500);
-        Self { series: FairStore::new(limit - shared), shared, evicted: Vec::new(), scraped }
-    }
-
-    /// Takes the evicted series. The caller removes them from their families.
-    fn take_evicted(&mut self) -> Vec<AnyLabels> {
-        std::mem::take(&mut self.evicted)
-    }
-
-    /// Reserves a series, or returns `None` if there is no room for this owner.
-    fn reserve(&mut self, owner: &RecordOwner, labels: AnyLabels) -> Option<Ticket> {
-        self.series.has_room(owner).then(|| {
-            let (ticket, evicted) = self.series.push(owner.clone(), labels);
-            self.evicted.extend(evicted);
-            ticket
-        })
-    }
-
-    fn reserve_shared(&mut self) -> bool {
-        let has_room = self.shared > 0;
-        self.shared -= usize::from(has_room);
-        has_room
-    }
-}
-
-impl<L: BoundedLabels> BoundedFamily<L> {
-    fn register(registry: &mut Registry, name: &'static str, help: &'static str, limited: Counter) -> Self
-    where
-        Family<L, Counter>: EncodeMetric + TypedMetric,
-    {
-        let family = Family::default();
-        registry.register(name, help, family.clone());
-        Self { family, known: HashMap::new(), limited }
-    }
-
-    fn add(&mut self, labels: L, by: u64, at: Ktime, owner: &RecordOwner, budget: &mut SeriesBudget) {
-        if let Some(known) = self.known.get_mut(&labels) {
-            known.counter.inc_by(by);
-            if at.since(known.used) >= USED_PRECISION {
-                known.used = at;
-                known.ticket = known.ticket.and_then(|ticket| budget.series.renew(ticket));
-            }
-            return;
-        }
-        let labels = Arc::new(labels);
-        match budget.reserve(owner, Arc::clone(&labels) as AnyLabels) {
-            Some(ticket) => self.create(labels, by, at, Some(ticket)),
-            None => self.count_in_shared(&labels, by, at, budget),
-        }
-    }
-
-    /// Removes the series whose last update is older than `before`. A removed series that comes back starts at zero.
-    /// Prometheus treats this as a counter reset.
-    fn expire(&mut self, before: Ktime, budget: &mut SeriesBudget) {
-        let family = &self.family;
-        self.known.retain(|labels, known| {
-            let Some(ticket) = known.ticket.filter(|_| known.used < before) else { return true };
-            family.remove(labels);
-            budget.series.remove(ticket);
-            false
-        });
-    }
-
-    /// Removes an evicted series if it belongs to this family. If no scrape has read the series yet, its count moves to
-    /// a shared series, so that the count is not lost.
-    fn evict(&mut self, evicted: &AnyLabels, at: Ktime, budget: &mut SeriesBudget) {
-        let Some(labels) = evicted.downcast_ref::<L>() else { return };
-        let Some(known) = self.known.remove(labels) else { return };
-        self.family.remove(labels);
-        if known.created.0 >= budget.scraped.load(Ordering::Relaxed) {
-            self.count_in_shared(labels, known.counter.get(), at, budget);
-        }
-    }
-
-    fn count_in_shared(&mut self, labels: &L, by: u64, at: Ktime, budget: &mut SeriesBudget) {
-        self.limited.inc();
-        let shared = labels.without_names();
-        let shared = if self.known.contains_key(&shared) || budget.reserve_shared() { shared } else { L::all_other() };
-        match self.known.get_mut(&shared) {
-            Some(known) => drop(known.counter.inc_by(by)),
-            None => self.create(Arc::new(shared), by, at, None),
-        }
-    }
-
-    fn create(&mut self, labels: Arc<L>, by: u64, at: Ktime, ticket: Option<Ticket>) {
-        let counter = self.family.get_or_create_owned(&labels);
-        counter.inc_by(by);
-        self.known.insert(labels, KnownSeries { counter, created: at, used: at, ticket });
     }
 }

@@ -1,7 +1,7 @@
 //! Label sets (`docs/metrics.md`). The labels for workloads and Services have the same names as in Istio's metrics, so
 //! that a query can join these metrics with Istio's.
 
-use super::flows::BoundedLabels;
+use super::budget::BoundedLabels;
 use arcstr::literal;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder};
 use std::borrow::Cow;
@@ -15,6 +15,7 @@ pub(super) const UNKNOWN: &str = "unknown";
 /// The placeholder that replaces label values, such as workload names, when the number of series has reached its limit.
 /// Flows that get no series of their own are then counted together, in a series with this placeholder.
 pub(super) const OTHER: &str = "other";
+const NO_NOISE: &str = "none";
 
 static UNKNOWN_NAME: LabelValue = LabelValue(literal!("unknown"));
 static OTHER_NAME: LabelValue = LabelValue(literal!("other"));
@@ -53,6 +54,8 @@ pub(super) struct RejectionLabels {
     /// A code of `docs/reasons.md`, or the kernel's name of a drop reason.
     pub(super) cause: Cow<'static, str>,
     pub(super) traffic: &'static str,
+    /// Why a healthy cluster has these failures too, or `none`.
+    pub(super) noise: &'static str,
 }
 
 /// The labels of failed requests. The `reason` of an application's own error is the symptom `application-error`.
@@ -165,6 +168,15 @@ fn is_same_code((one, other): (&str, &str)) -> bool {
 }
 
 impl PeerLabels {
+    /// Returns the labels without the server's workload if they name a Service. A failed call often reaches no pod.
+    pub(super) fn prefer_service(mut self) -> Self {
+        if self.destination_service_name != UNKNOWN_NAME {
+            self.destination_workload = UNKNOWN_NAME.clone();
+            self.destination_workload_namespace = UNKNOWN_NAME.clone();
+        }
+        self
+    }
+
     pub(super) fn of(record: &FlowRecord) -> Self {
         let [source, destination, service] =
             Self::list_names(record).map(|pair| pair.map(|name| LabelValue(name.clone())));
@@ -238,7 +250,7 @@ impl BoundedLabels for PeerLabels {
         Self::other(self.reporter)
     }
 
-    fn all_other() -> Self {
+    fn all_other(&self) -> Self {
         Self::other(OTHER)
     }
 }
@@ -248,8 +260,8 @@ impl BoundedLabels for FlowLabels {
         Self { peers: self.peers.without_names(), ..self.clone() }
     }
 
-    fn all_other() -> Self {
-        let peers = PeerLabels::all_other();
+    fn all_other(&self) -> Self {
+        let peers = self.peers.all_other();
         Self { peers, class: OTHER, reason: OTHER, connection_security_policy: OTHER, traffic: OTHER }
     }
 }
@@ -263,17 +275,23 @@ impl RejectionLabels {
             reason: verdict.reason.map_or(UNKNOWN, Reason::code),
             cause: kernel_reason.unwrap_or_else(|| verdict.cause().map_or(UNKNOWN, Cause::code).into()),
             traffic: record.traffic.code(),
+            noise: record.find_noise().map_or(NO_NOISE, PublicCode::code),
         }
     }
 }
 
 impl BoundedLabels for RejectionLabels {
+    fn can_warn(&self) -> bool {
+        self.noise == NO_NOISE && self.reason != Symptom::ApplicationError.code()
+    }
+
     fn without_names(&self) -> Self {
         Self { peers: self.peers.without_names(), ..self.clone() }
     }
 
-    fn all_other() -> Self {
-        Self { peers: PeerLabels::all_other(), reason: OTHER, cause: OTHER.into(), traffic: OTHER }
+    fn all_other(&self) -> Self {
+        let noise = if self.can_warn() { NO_NOISE } else { OTHER };
+        Self { peers: self.peers.all_other(), reason: OTHER, cause: OTHER.into(), traffic: OTHER, noise }
     }
 }
 
@@ -289,12 +307,16 @@ impl FailureLabels {
 }
 
 impl BoundedLabels for FailureLabels {
+    fn can_warn(&self) -> bool {
+        self.rejection.can_warn()
+    }
+
     fn without_names(&self) -> Self {
         Self { rejection: self.rejection.without_names(), response_flags: self.response_flags }
     }
 
-    fn all_other() -> Self {
-        Self { rejection: RejectionLabels::all_other(), response_flags: OTHER }
+    fn all_other(&self) -> Self {
+        Self { rejection: self.rejection.all_other(), response_flags: OTHER }
     }
 }
 
@@ -309,10 +331,10 @@ impl OverflowLabels {
 
 impl BoundedLabels for OverflowLabels {
     fn without_names(&self) -> Self {
-        Self::all_other()
+        self.all_other()
     }
 
-    fn all_other() -> Self {
+    fn all_other(&self) -> Self {
         let other = || OTHER_NAME.clone();
         Self { destination_workload: other(), destination_workload_namespace: other() }
     }
@@ -326,22 +348,36 @@ impl ShedLabels {
 }
 
 impl BoundedLabels for ShedLabels {
-    fn without_names(&self) -> Self {
-        Self { kind: self.kind, ..Self::all_other() }
+    fn can_warn(&self) -> bool {
+        !matches!(self.kind, "connect" | "accept" | "unread")
     }
 
-    fn all_other() -> Self {
-        Self { workload: OTHER_NAME.clone(), workload_namespace: OTHER_NAME.clone(), kind: OTHER }
+    fn without_names(&self) -> Self {
+        Self { kind: self.kind, ..self.all_other() }
+    }
+
+    fn all_other(&self) -> Self {
+        Self {
+            workload: OTHER_NAME.clone(),
+            workload_namespace: OTHER_NAME.clone(),
+            kind: if self.can_warn() { OTHER } else { self.kind },
+        }
     }
 }
 
 impl BoundedLabels for DropLabels {
+    fn can_warn(&self) -> bool {
+        // Such packets follow the end of many healthy connections.
+        !matches!(&*self.reason.0, "NO_SOCKET" | "TCP_CLOSE")
+    }
+
     fn without_names(&self) -> Self {
         Self { peers: self.peers.without_names(), ..self.clone() }
     }
 
-    fn all_other() -> Self {
-        Self { peers: PeerLabels::all_other(), reason: OTHER_NAME.clone() }
+    fn all_other(&self) -> Self {
+        let reason = if self.can_warn() { &OTHER_NAME } else { &self.reason };
+        Self { peers: self.peers.all_other(), reason: reason.clone() }
     }
 }
 

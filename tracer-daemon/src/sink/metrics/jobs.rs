@@ -1,0 +1,108 @@
+//! The times of the latest calls of Jobs. A Job can end within one scrape, so its counters have no rate.
+//!
+//! The next pod of a Job may run on another node, so only Prometheus can see whether a success followed a failure.
+
+use super::labels::{PeerLabels, RejectionLabels};
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::{Registry, Unit};
+use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::atomic::AtomicU64;
+use tracer_engine::record::{Attribution, FlowRecord, Reporter, Traffic, VerdictScope};
+use tracer_istio::net::{Ktime, Name};
+use tracer_istio::verdict::{Class, Reason, ReasonTrait, Symptom};
+use tracer_recording::fair::{FairStore, Ticket};
+use tracer_system::clock;
+
+/// The number of series in each family. Beyond it, the namespace with the most series loses its idlest one.
+const MAX_SERIES: usize = 256;
+
+#[derive(Debug)]
+pub(super) struct JobMetrics {
+    failures: TimeFamily<RejectionLabels>,
+    successes: TimeFamily<PeerLabels>,
+    /// The Unix time of `Ktime(0)` in seconds.
+    booted: f64,
+}
+
+#[derive(Debug)]
+struct TimeFamily<L> {
+    family: Family<L, Gauge<f64, AtomicU64>>,
+    series: FairStore<Name, L>,
+    /// The time of each series' last update.
+    known: HashMap<L, (Ticket, Ktime)>,
+}
+
+impl JobMetrics {
+    pub(super) fn register(registry: &mut Registry) -> Self {
+        let (failures, successes) = (TimeFamily::new(), TimeFamily::new());
+        let help = "Time of the last failed call of a Job or CronJob";
+        registry.register_with_unit("job_last_failure_timestamp", help, Unit::Seconds, failures.family.clone());
+        let help = "Time of the last connection of a Job or CronJob that got through";
+        registry.register_with_unit("job_last_success_timestamp", help, Unit::Seconds, successes.family.clone());
+        Self { failures, successes, booted: find_boot_time() }
+    }
+
+    pub(super) fn record(&mut self, record: &FlowRecord) {
+        let FlowRecord { at, reporter, client, verdict, symptom, traffic, scope, failure, .. } = record;
+        let (Attribution::Pod(pod) | Attribution::Tombstone(pod)) = &client.identity else { return };
+        let is_of_job = matches!(&*pod.workload.kind, "Job" | "CronJob");
+        if !is_of_job || (*reporter, *traffic) != (Reporter::Source, Traffic::App) {
+            return;
+        }
+        let is_later_request = *scope == VerdictScope::Failure;
+        // The verdict on a rejected connection can take longer than that on its successful retry.
+        let time = if is_later_request || record.revises.is_some() { *at } else { record.simulation.as_of };
+        let (time, peers) = (self.booted + time.0 as f64 / 1e9, PeerLabels::of(record).prefer_service());
+        // A retry on the same connection has no record if it works.
+        let is_passing = |reason: Reason| reason.has_trait(ReasonTrait::Passing) || reason == Reason::KeepAliveRace;
+        let is_excused = is_later_request && verdict.reason.is_some_and(is_passing)
+            || *symptom == Some(Symptom::ApplicationError)
+            || failure.as_ref().is_some_and(|failure| failure.gap.is_some());
+        let has_answer = verdict.class != Class::Undetermined || record.bytes_received > 0;
+        if verdict.class == Class::Rejected && !is_excused {
+            self.failures.set(RejectionLabels { peers, ..RejectionLabels::of(record) }, time, *at, &pod.pod.namespace);
+        } else if verdict.class != Class::Rejected && !is_later_request && has_answer {
+            self.successes.set(peers, time, *at, &pod.pod.namespace);
+        }
+    }
+
+    /// Removes the series whose last update is older than `before`.
+    pub(super) fn expire(&mut self, before: Ktime) {
+        self.booted = find_boot_time();
+        self.failures.expire(before);
+        self.successes.expire(before);
+    }
+}
+
+impl<L: Clone + Eq + Hash> TimeFamily<L> {
+    fn new() -> Self {
+        Self { family: Family::default(), series: FairStore::new(MAX_SERIES), known: HashMap::new() }
+    }
+
+    fn set(&mut self, labels: L, time: f64, at: Ktime, namespace: &Name) {
+        if let Some((ticket, _)) = self.known.get(&labels) {
+            self.series.remove(*ticket);
+        }
+        let (ticket, evicted) = self.series.push(namespace.clone(), labels.clone());
+        if let Some(evicted) = evicted {
+            self.family.remove(&evicted);
+            self.known.remove(&evicted);
+        }
+        let gauge = self.family.get_or_create_owned(&labels);
+        gauge.set(gauge.get().max(time));
+        self.known.insert(labels, (ticket, at));
+    }
+
+    fn expire(&mut self, before: Ktime) {
+        for (labels, (ticket, _)) in self.known.extract_if(|_, (_, used)| *used < before) {
+            self.family.remove(&labels);
+            self.series.remove(ticket);
+        }
+    }
+}
+
+fn find_boot_time() -> f64 {
+    clock::wall().as_microsecond() as f64 / 1e6 - clock::ktime().0 as f64 / 1e9
+}
