@@ -185,7 +185,7 @@ impl Daemon {
 
         let (event_sender, event_task) = match &facts {
             FactsConfig::Cluster { target, .. } if events => {
-                let writer = EventWriter::new(target.clone(), origin.node.to_string(), origin.started);
+                let writer = EventWriter::new(target.clone(), origin.node.to_string());
                 let (sender, task) = event_queue(writer, &status);
                 (Some(sender), Some(task))
             }

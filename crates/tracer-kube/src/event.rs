@@ -27,6 +27,8 @@ const MAX_NAME_BYTES: usize = 253;
 const CONTROLLER: &str = "mesh-tracer";
 /// The value of the field `action`: what happened to the object.
 const ACTION: &str = "Reject";
+/// The annotation with the part of an Event's count that is from before `WarningEvent::first`.
+const EARLIER_COUNT: &str = "mesh-tracer/earlier-count";
 
 /// Writes the Events of one daemon.
 pub struct EventWriter {
@@ -34,9 +36,6 @@ pub struct EventWriter {
     client: Option<Client>,
     /// The name of the node. It is written into the field `reportingInstance` of each Event.
     node: String,
-    /// The time at which the daemon started. A restarted daemon counts rejections from zero, so it must create new
-    /// Events instead of updating the old ones. For this reason, the names of the Events depend on this time.
-    started: Timestamp,
 }
 
 /// An Event of type `Warning` about an object.
@@ -52,6 +51,7 @@ pub struct WarningEvent {
     pub note: String,
     pub first: Timestamp,
     pub last: Timestamp,
+    /// The number of rejections since `first`. It starts again after a restart or a pause, while the Event's goes on.
     pub count: u64,
 }
 
@@ -76,8 +76,8 @@ pub enum EventError {
 }
 
 impl EventWriter {
-    pub fn new(target: ApiTarget, node: String, started: Timestamp) -> Self {
-        Self { target, client: None, node, started }
+    pub fn new(target: ApiTarget, node: String) -> Self {
+        Self { target, client: None, node }
     }
 
     /// Creates the Event, or updates the existing Event of the same series. Does not retry.
@@ -104,11 +104,18 @@ impl EventWriter {
         let name = self.event_name(warning, regarding.uid.as_deref());
         let count = warning.count.try_into().unwrap_or(i32::MAX);
         let series = EventSeries { count, last_observed_time: MicroTime(warning.last) };
-        let update = Patch::Merge(json!({ "series": &series }));
-        match events.patch(&name, &PatchParams::default(), &update).await {
+        let params = PatchParams::default();
+        // An empty patch returns the Event, so the role needs no right to read Events.
+        match events.patch(&name, &params, &Patch::Merge(json!({}))).await {
             // The Event does not exist yet, or the server has deleted it because of its age.
             Err(kube::Error::Api(status)) if status.code == 404 => {}
-            Ok(_) => return Ok(()),
+            Ok(stored) => {
+                let earlier = count_earlier(&stored, warning.first);
+                let series = EventSeries { count: count.saturating_add(earlier), ..series };
+                let metadata = json!({ "annotations": { EARLIER_COUNT: earlier.to_string() } });
+                let update = Patch::Merge(json!({ "metadata": metadata, "series": series }));
+                return events.patch(&name, &params, &update).await.map(drop).map_err(event_error);
+            }
             Err(error) => return Err(event_error(error)),
         }
         let event = Event {
@@ -137,7 +144,7 @@ impl EventWriter {
     /// The name depends on the object's uid. So a new pod gets its own Event, even if it has the name of a deleted pod.
     fn event_name(&self, WarningEvent { name, series, .. }: &WarningEvent, uid: Option<&str>) -> String {
         const DIGEST_BYTES: usize = 8;
-        let mut digest = Sha256::new().chain_update(self.started.as_nanosecond().to_be_bytes());
+        let mut digest = Sha256::new();
         for part in [&*self.node, uid.unwrap_or_default(), series] {
             digest = digest.chain_update(part).chain_update([0]);
         }
@@ -148,6 +155,13 @@ impl EventWriter {
             text
         })
     }
+}
+
+/// Returns how many of an Event's rejections were before `first`.
+fn count_earlier(event: &Event, first: Timestamp) -> i32 {
+    let ended = event.series.as_ref().filter(|series| series.last_observed_time.0.as_second() < first.as_second());
+    let noted = || event.metadata.annotations.as_ref()?.get(EARLIER_COUNT)?.parse().ok();
+    ended.map(|series| series.count).or_else(noted).unwrap_or(0).max(0)
 }
 
 /// Returns a reference to the Pod or Service that a warning is about. The reference contains the uid, because

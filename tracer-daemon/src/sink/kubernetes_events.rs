@@ -31,7 +31,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_mins(5);
 const AT_ONCE: usize = 25;
 const ONE_MORE: Duration = Duration::from_secs(10);
 /// The maximum number of rejection counters. Each `RejectionKey` has its own counter. Each counter has an owner
-/// (`RecordOwner`), usually the rejected client's pod. At this limit, the owner with the most counters loses its oldest
+/// (`RecordOwner`), usually the rejected client's pod. At this limit, the owner with the most counters loses its idlest
 /// counter to make room.
 const COUNTED: usize = 1024;
 /// The length of the longest Event note that the Kubernetes API accepts (`NoteLengthLimit`,
@@ -89,6 +89,8 @@ struct RejectionKey {
 enum RejectedClient {
     Workload(Name, Name),
     Address(IpAddr),
+    /// All outside clients of a gateway. In an outage, each of them may fail only once.
+    Outside,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -115,7 +117,10 @@ impl EventCorrelator {
         self.refill(at);
         let (count, first) = record.failure.as_ref().map_or((1, at), |failure| (failure.count, failure.since));
         let begin = RejectionCount { first, last: at, count: 0, reported: None };
-        let known = self.tickets.get(&key).copied();
+        let known = self.tickets.get_mut(&key).and_then(|ticket| {
+            *ticket = self.rejections.renew(*ticket)?;
+            Some(*ticket)
+        });
         let ticket = known.unwrap_or_else(|| self.add(&owner, &key, begin));
         let (_, rejection) = self.rejections.get_mut(ticket)?;
         if at.since(rejection.last) >= RESET_AFTER {
@@ -131,9 +136,8 @@ impl EventCorrelator {
         self.recent.push(owner, ());
         rejection.reported = Some(at);
         let RejectionCount { first, last, count, reported: _ } = *rejection;
-        // The series key contains the time of the first rejection. When the count starts again, this time changes, so
-        // Kubernetes gets a new Event instead of an update.
-        let series = format!("{key:?} {}", first.0);
+        // The next daemon on this node must arrive at the same text.
+        let series = format!("{key:?}");
         let RejectionKey { regarding, reason_and_cause: (reason, _), .. } = key;
         Some(RejectionEvent {
             regarding,
@@ -154,6 +158,9 @@ impl EventCorrelator {
         if verdict.class != Class::Rejected || *traffic != Traffic::App || *symptom == Some(Symptom::ApplicationError) {
             return None;
         }
+        if record.find_noise().is_some() || failure.as_ref().is_some_and(|failure| failure.gap.is_some()) {
+            return None;
+        }
         let reason = verdict.reason.map(Reason::code).or(failure.is_some().then_some(UNEXPLAINED))?;
         // A record can update an earlier record of the same flow. If both have the same class and reason, the rejection
         // was already counted.
@@ -171,6 +178,7 @@ impl EventCorrelator {
             Attribution::Pod(pod) if !record.client_unconfirmed => {
                 RejectedClient::Workload(pod.pod.namespace.clone(), pod.workload.name.clone())
             }
+            Attribution::External | Attribution::Node(_) if record.gateway.is_some() => RejectedClient::Outside,
             _ => RejectedClient::Address(client.ip),
         };
         let cause = verdict.cause_codes().next().map(Name::from);

@@ -1,9 +1,12 @@
 //! Which rejections become Kubernetes Events, and how often.
 
-use crate::sample::{application_error, epoch, failure, key, pod, rejected};
+use crate::metrics::mark;
+use crate::sample::{application_error, epoch, failure, healthy, key, pod, rejected};
 use std::time::Duration;
 use tracer_daemon::sink::kubernetes_events::{EventCorrelator, InvolvedObject, RejectionEvent};
-use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, LegKind, LegRecord, Traffic, UnknownReason};
+use tracer_engine::record::{
+    Attribution, EvidenceKind, FlowOutcome, FlowRecord, LegKind, LegRecord, Traffic, UnknownReason,
+};
 use tracer_istio::net::Ktime;
 use tracer_istio::verdict::{Class, Reason};
 
@@ -41,7 +44,12 @@ fn needs_three_rejections_without_a_long_pause() {
         panic!("expected two Events")
     };
     assert_eq!((before.count, after.count), (3, 3));
-    assert_ne!(before.series, after.series, "a count that starts again needs a new Event");
+    assert_eq!(before.series, after.series);
+    assert_eq!(
+        events_of([900, 901, 902].map(rejected_at))[0].series,
+        before.series,
+        "a new daemon continues the Event"
+    );
 }
 
 #[test]
@@ -186,4 +194,27 @@ fn reports_failed_requests_with_their_flag_and_details() {
 #[test]
 fn ignores_errors_of_applications_and_failed_probes() {
     assert_eq!(events_of([application_error(100), FlowRecord { traffic: Traffic::Probe, ..failure(100) }]), []);
+}
+
+#[test]
+fn harmless_records_get_no_event_and_take_no_room() {
+    let harmless = (0..2000).flat_map(|port| {
+        let marked = [EvidenceKind::StrayClient, EvidenceKind::OptionalName].map(|kind| mark(failure(3), kind));
+        marked.into_iter().chain([healthy()]).map(move |mut record| {
+            record.server.port = port;
+            record
+        })
+    });
+    let events = events_of([0, 1].map(rejected_at).into_iter().chain(harmless).chain([rejected_at(2)]));
+    assert!(events.len() == 1 && events[0].reason == "PlaintextToStrict", "{events:?}");
+}
+
+#[test]
+fn a_full_table_keeps_the_rejection_that_goes_on() {
+    let records = (0..3000).map(|number| {
+        let mut record = rejected_at(0);
+        record.server.port = if number % 1000 == 0 { 9300 } else { number };
+        record
+    });
+    assert_eq!(events_of(records).len(), 1);
 }

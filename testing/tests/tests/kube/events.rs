@@ -32,7 +32,6 @@ async fn create_writer(server: &ApiServer, name: &str) -> EventWriter {
     EventWriter::new(
         target(write_kubeconfig(server, &ServiceAccount::new(name, "mesh-tracer"), &server.url()).await),
         "n1".to_owned(),
-        STARTED.parse().unwrap(),
     )
 }
 
@@ -78,6 +77,16 @@ async fn repeated_warnings_are_one_event_of_the_pod() {
     assert_eq!(event["series"]["lastObservedTime"], "2026-11-26T04:10:00.500000Z", "{event}");
     assert!(event["message"].as_str().unwrap().ends_with("and what to do."), "{event}");
 
+    // A restarted daemon counts from zero, and continues the Event.
+    let mut writer = create_writer(server, "warn").await;
+    let later = "2026-11-26T04:11:00Z".parse().unwrap();
+    for (count, total) in [(3, 43), (10, 50)] {
+        let again = WarningEvent { first: later, last: later, ..warning("warn", RegardingKind::Pod, count) };
+        writer.write(&again).await.unwrap();
+        let events = list_events(server, "warn", web["metadata"]["uid"].as_str().unwrap()).await;
+        assert!(events.len() == 1 && events[0]["series"]["count"] == total, "{events:?}");
+    }
+
     // A new pod with the same name has another uid, so it gets its own Event.
     server.admin().delete(&pod("warn", "web-0", "10.8.0.1")).await.unwrap();
     let again = server.admin().post("/api/v1/namespaces/warn/pods", &pod("warn", "web-0", "10.8.0.3")).await.unwrap();
@@ -120,7 +129,7 @@ async fn names_the_missing_rule_if_the_role_does_not_allow_events() {
     server.admin().apply(&namespace("denied")).await.unwrap();
     server.admin().post("/api/v1/namespaces/denied/pods", &pod("denied", "web-0", "10.8.0.2")).await.unwrap();
     let file = write_kubeconfig(server, &account(), &server.url()).await;
-    let mut writer = EventWriter::new(target(file), "n1".to_owned(), STARTED.parse().unwrap());
+    let mut writer = EventWriter::new(target(file), "n1".to_owned());
     let refused = writer.write(&warning("denied", RegardingKind::Pod, 3)).await.unwrap_err().to_string();
     let rule =
         "add this rule to the role: {apiGroups: [\"events.k8s.io\"], resources: [events], verbs: [create, patch]}";
