@@ -81,6 +81,9 @@ pub struct PodPlaces {
     pub nodes: BTreeSet<Name>,
     /// The nodes of likely clients: pods that are in the mesh, or in one of `namespaces`.
     pub client_nodes: BTreeSet<Name>,
+    /// The namespaces of the question that the cluster does not have.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub missing_namespaces: BTreeSet<Name>,
 }
 
 /// A text filter for records. A line passes if it contains at least one text of every group. For example,

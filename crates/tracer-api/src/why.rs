@@ -37,7 +37,7 @@ pub struct WhyAnswer {
     pub hidden: u64,
     /// The number of failed requests that are left out for the same reason.
     pub hidden_requests: u64,
-    /// The number of left-out problems that are still failing, without probes that have failed only briefly.
+    /// The number of left-out problems that are still failing, without probes and scrapes that have failed only briefly.
     pub hidden_failing: u64,
     /// The problems, sorted: those that still fail first, and among them those that commands can repair. Then rejected
     /// flows come before others, application traffic before other traffic, and a higher `count` before a lower one.
@@ -45,6 +45,13 @@ pub struct WhyAnswer {
     /// The problems from shortly before `since` that may remain, although they have no failure in the time range. They
     /// are searched only if none of `troubles` is failing.
     pub earlier: Vec<Problem>,
+    /// The failures of scanners and of broken outside clients at gateways (`docs/failures.md#stray-clients`). They are no
+    /// problems. With `--all`, they are in `troubles` instead.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stray: Vec<Problem>,
+    /// The deleted namespaces whose failures are left out. Empty with `--all`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub deleted_namespaces: Vec<Name>,
     /// Names like that of the subject, if the subject has no records.
     pub similar_names: Vec<String>,
     /// The texts of `gaps`, and the notes: limits that do not bear on the question.

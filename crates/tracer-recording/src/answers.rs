@@ -8,7 +8,7 @@ use tracer_istio::explain::{add_new, find_caveats, find_fact_caveats};
 use tracer_istio::fix::{CallEvidence, RejectedCall, find_fix};
 use tracer_istio::mesh::facts::{Enrolment, Kind, ObjectKey, Pod};
 use tracer_istio::mesh::index::Index;
-use tracer_istio::net::Ktime;
+use tracer_istio::net::{Ktime, Name};
 use tracer_istio::verdict::{CandidateReason, Cause, Reason, Symptom};
 use tracer_istio::walk;
 use tracer_istio::walk::outcome::{Call, Caveat};
@@ -17,7 +17,7 @@ use tracer_istio::walk::outcome::{Call, Caveat};
 /// wait while it looks for fixes.
 const FIXABLE_CALLS: usize = 128;
 /// The maximum number of names in one question.
-const MAX_NAMES: usize = 16;
+pub const MAX_NAMES: usize = 16;
 
 /// Explains a flow or a failure with the current facts.
 pub fn explain(index: &mut Index, flow: &FlowRecord, origin: &Origin) -> ExplainAnswer {
@@ -119,6 +119,11 @@ pub fn locate_pods(index: &Index, names: &[NameQuery]) -> PodPlaces {
     let selected = keys.iter().filter_map(|key| index.known_pod(key)).filter(|pod| is_selected(pod) && !is_named(pod));
     let selected_workloads = selected.map(|pod| format!("{}/{}", pod.key.namespace, pod.workload.name)).collect();
     let mut places = PodPlaces { has_services: !services.is_empty(), selected_workloads, ..PodPlaces::default() };
+    // Files of facts may lack the objects of the kind Namespace.
+    if index.is_synced(Kind::Namespace) && !index.keys(Kind::Namespace).is_empty() {
+        let is_missing = |name: &&Name| index.namespace(name).is_none() && index.pods_in(name).all(|pod| pod.gone);
+        places.missing_namespaces = namespaces.iter().copied().filter(is_missing).cloned().collect();
+    }
     for pod in pods().filter(|pod| is_named(pod) || is_selected(pod)) {
         places.namespaces.insert(pod.key.namespace.clone());
         places.nodes.insert(pod.node.clone());

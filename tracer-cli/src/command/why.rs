@@ -5,6 +5,7 @@
 
 mod answer_text;
 mod call;
+mod deleted;
 mod flows;
 mod folds;
 mod gaps;
@@ -20,6 +21,7 @@ mod samples;
 mod search;
 mod series;
 mod state;
+mod strays;
 mod subject;
 mod table;
 mod tapes;
@@ -31,7 +33,7 @@ pub use subject::Subject;
 use super::text::count;
 use super::{AnswerFormat, ClassGuard};
 use crate::client::DaemonClient;
-use crate::records::{JournalIndex, RecordSource, TimeQuestion, TimeRange, tape_answers};
+use crate::records::{JournalIndex, RecordSource, RecordStanding, TimeQuestion, TimeRange, tape_answers};
 use anyhow::anyhow;
 use jiff::{SignedDuration, Timestamp};
 use search::SearchedSource;
@@ -55,13 +57,24 @@ pub struct WhyOptions {
     pub subject: Subject,
     pub source: RecordSource,
     pub time: AskedTime,
-    /// Whether to include the kubelet's probes, metric scrapes and control plane traffic.
+    /// Whether to include the kubelet's probes, metric scrapes, control plane traffic, stray clients and deleted
+    /// namespaces.
     pub all: bool,
     pub format: AnswerFormat,
     pub detail: Detail,
     /// The maximum width of text output.
     pub columns: usize,
     pub guard: ClassGuard,
+}
+
+impl WhyOptions {
+    fn is_listed(&self, standing: RecordStanding) -> bool {
+        match standing {
+            RecordStanding::Failed => true,
+            RecordStanding::Stray => self.all,
+            RecordStanding::Working | RecordStanding::Unproven => self.guard.fails_on(Class::Undetermined.code()),
+        }
+    }
 }
 
 /// The values of `--since` and `--until`.
@@ -163,7 +176,8 @@ async fn find_answer(
         *all || problem.traffic == "app" || causes.any(|cause| cause == Cause::ProbeAddress.code())
     };
     let watch = gaps::watch_clients(&result, &subject, source, question, now);
-    let (troubles, hidden): (Vec<_>, Vec<_>) = result.flows.problems(&watch).into_iter().partition(is_shown);
+    let found = result.flows.find_problems(&watch, |standing| options.is_listed(standing));
+    let (troubles, hidden): (Vec<_>, Vec<_>) = found.problems.into_iter().partition(is_shown);
     let (flows, application_flows) = result.flows.count();
     let mut answer = WhyAnswer {
         version: VERSION.into(),
@@ -176,12 +190,14 @@ async fn find_answer(
         flows,
         application_flows,
         more_flows: !result.state.check_folds(source, &question).is_empty(),
-        failed_requests: sum_counts(&troubles, true),
+        failed_requests: 0,
         hidden: sum_counts(&hidden, false),
         hidden_requests: sum_counts(&hidden, true),
         hidden_failing: hidden.iter().filter(|problem| state::is_lasting_failure(problem)).count() as u64,
         troubles,
         earlier: Vec::new(),
+        stray: found.strays,
+        deleted_namespaces: Vec::new(),
         similar_names: Vec::new(),
         unknown: Vec::new(),
         unseen: gaps::blind_spots(result.unread_lookups.find_gaps(&result.state, source, range).is_empty()),
@@ -200,7 +216,8 @@ async fn find_answer(
         let wider = search::read_subject(searched, &mut subject, TimeRange { since: before.since, ..range }).await?;
         answer.subject = subject.full_name(wider.flows.matches()).unwrap_or(answer.subject);
         let question = TimeQuestion { range: TimeRange { since: before.since, ..range }, ..question };
-        answer.earlier = wider.flows.problems(&gaps::watch_clients(&wider, &subject, source, question, now));
+        let watch = gaps::watch_clients(&wider, &subject, source, question, now);
+        answer.earlier = wider.flows.find_problems(&watch, |standing| options.is_listed(standing)).problems;
         answer.earlier.retain(|problem| {
             is_shown(problem) && problem.class == "rejected" && problem.last < since && !problem.is_over()
         });
@@ -210,7 +227,7 @@ async fn find_answer(
     let lacks_nodes = matches!(source, RecordSource::Socket(_)) && result.count_cluster_nodes() > Some(1);
     let needs_places = flows == 0 || lacks_nodes || source.is_recording();
     let (names, is_first_search) = (subject.to_queries(), located.is_none());
-    let places = match daemons.filter(|_| is_first_search && !names.is_empty()) {
+    let places = match daemons.as_ref().filter(|_| is_first_search && !names.is_empty()) {
         Some(daemons) if needs_places || subject.can_be_service() => daemons.locate_pods(names).await,
         _ => located.or(result.places.take()),
     };
@@ -219,6 +236,10 @@ async fn find_answer(
     {
         return Box::pin(find_answer(options, searched, subject, places)).await;
     }
+    if !all && options.time.until.is_none() {
+        deleted::remove_problems(source, daemons.as_ref(), &subject, &mut answer).await?;
+    }
+    answer.failed_requests = sum_counts(&answer.troubles, true);
     result.places = places.filter(|_| needs_places);
     let exists = result.places.as_ref().is_some_and(|places| !places.namespaces.is_empty());
     if let Some(name) = subject.name().filter(|_| answer.nodes.is_empty() && answer.earlier.is_empty() && !exists) {
@@ -234,7 +255,7 @@ async fn find_answer(
     let mut coverage = gaps::find_coverage(&result, &answer, source, question);
     coverage.extend(result.state.shed.find_gaps(|shed| subject.is_in(&shed.into())));
     coverage.extend(result.flows.gateways.find_gaps(subject.can_be_host() && answer.nodes.is_empty()));
-    coverage.extend(gaps::find_open_outcome(&answer, &options.guard));
+    coverage.extend(gaps::find_open_outcome(&answer, &options.guard).or(found.gap));
     Ok(ConcludedAnswer::new(answer, coverage, ends_with_recording, result.state.reach(source, range)))
 }
 

@@ -5,6 +5,7 @@ mod chromium;
 mod fake_daemon;
 
 use crate::why::flow_records::{Flow, REJECTED, ROUTED, lost, record};
+use crate::why::quiet::{open_flow, visit};
 use fake_daemon::{END_MARK, FIX_COMMAND, FakeDaemon, PageProcess, STRICT, page_command};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -245,6 +246,15 @@ fn concludes_from_the_records_and_reassures_only_without_a_gap() {
     let [good, bad] = [ROUTED, REJECTED].map(|flow| record(&flow) + "\n");
     assert_eq!(conclude(good.clone()), json!(["clear", "No problems", null]));
     assert_eq!(conclude(bad)[0], "problems");
+    for (line, conclusion) in [
+        (open_flow(&json!({"bytes_received": 9})), "clear"),
+        (open_flow(&json!({})), "incomplete"),
+        (open_flow(&json!({"outcome": "reset"})), "problems"),
+        (visit(1, "shop.example", "stray-client"), "clear"),
+        (visit(1, "shop.example", "closed"), "problems"),
+    ] {
+        assert_eq!(conclude(format!("{line}\n"))[0], conclusion, "{line}");
+    }
     assert_eq!(conclude(String::new()), json!(["incomplete", null, "never-seen"]));
     assert_eq!(conclude(good.clone() + &lost(1, 2, 0) + "\n"), json!(["incomplete", null, "events-lost"]));
     assert_eq!(conclude(good + "{\"concluded\":{}}\n"), json!(["incomplete", null, "lines-skipped"]));

@@ -7,6 +7,7 @@ mod folds;
 mod gateways;
 mod lookups;
 mod outages;
+pub(crate) mod quiet;
 mod retries;
 mod scenarios;
 pub(crate) mod shed;

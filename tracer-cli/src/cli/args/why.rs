@@ -23,7 +23,7 @@ pub struct WhyArgs {
     /// Include flows before this time [default: now, or the end of a journal or a tape]
     #[arg(long, value_name = "TIME")]
     pub until: Option<TimeArg>,
-    /// Include the kubelet's probes, metric scrapes and control plane traffic
+    /// Include the kubelet's probes, metric scrapes, control plane traffic, stray clients at gateways, and deleted namespaces
     #[arg(long)]
     pub all: bool,
     /// Show the details and commands of the problem with this number in the table [default: 1]

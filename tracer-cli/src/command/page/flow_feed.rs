@@ -2,8 +2,8 @@
 
 use crate::client::{DaemonClient, parse_status};
 use crate::records::{
-    OpenReports, RecordSource, RecordStream, RecordedGaps, SourceLine, SourceState, StreamEnd, StreamItem,
-    TimeQuestion, UnreadLookups, UnreadableGateways,
+    OpenReports, RecordEndpoint, RecordSource, RecordStanding, RecordStream, RecordedGaps, SourceLine, SourceState,
+    StreamEnd, StreamItem, TimeQuestion, UnreadLookups, UnreadableGateways, describe_unproven,
 };
 use futures_util::FutureExt;
 use hyper::body::{Body, Bytes, Frame};
@@ -50,6 +50,8 @@ struct FlowFeed {
     gaps: RecordedGaps,
     unread_lookups: UnreadLookups,
     open: OpenReports,
+    /// The gap of the first flow that is `RecordStanding::Unproven`.
+    unproven: Option<Gap>,
     /// The latest conclusion that was sent.
     sent: Option<PageConclusion>,
 }
@@ -119,6 +121,7 @@ pub(super) async fn stream_records(
         gaps: RecordedGaps::default(),
         unread_lookups: UnreadLookups::default(),
         open: OpenReports::default(),
+        unproven: None,
         sent: None,
     };
     tokio::spawn(async move {
@@ -203,7 +206,24 @@ impl FlowFeed {
             }
             self.unreadable.add(record.gateway.as_deref());
             self.unread_lookups.add_record(record);
-            self.has_problems |= record.traffic == "app" && record.has_problem() && !self.open.try_add(record);
+            let standing = record.has_problem().then(|| RecordStanding::of(record));
+            let is_application = record.traffic == "app";
+            self.has_problems |=
+                is_application && standing == Some(RecordStanding::Failed) && !self.open.try_add(record);
+            // The client's node judges the calls on the connections of a sidecar.
+            let is_pooled = record.reporter == "destination" && record.client.mesh == "sidecar";
+            if is_application && standing == Some(RecordStanding::Unproven) && !is_pooled && self.unproven.is_none() {
+                let [from, to] = RecordEndpoint::both(record).map(|endpoint| endpoint.short_name());
+                self.unproven = Some(describe_unproven(&from, &to, &record.id));
+            }
+            let excuse = standing.filter(|_| self.concludes).and_then(|standing| match standing {
+                RecordStanding::Failed => None,
+                RecordStanding::Stray => Some("stray"),
+                RecordStanding::Working | RecordStanding::Unproven => Some("open"),
+            });
+            if let Some((excuse, start)) = excuse.zip(line.text.strip_suffix('}')) {
+                line.text = format!(r#"{start},"no_problem":"{excuse}"}}"#);
+            }
         }
         // Only this server may write a conclusion.
         let is_forged = self.concludes && line.text.starts_with(r#"{"concluded""#);
@@ -233,6 +253,7 @@ impl FlowFeed {
         state.cover(source, question, false, &mut coverage);
         coverage.extend(state.find_other_nodes(source, question.range));
         coverage.extend(self.unreadable.find_gap().into_iter().chain(self.gaps.find_gaps()));
+        coverage.extend(self.unproven.clone());
         coverage.extend(self.unread_lookups.find_gaps(state, source, question.range));
         let shed = (!state.shed.all().is_empty()).then(|| {
             let mut others = coverage.clone();

@@ -86,6 +86,13 @@ impl<'w> AnswerWriter<'w> {
             Detail::All => 0..self.problems.len(),
         };
         let mut rest = String::new();
+        let deleted: Vec<String> = self.answer.deleted_namespaces.iter().map(ToString::to_string).collect();
+        let deleted = (!deleted.is_empty()).then(|| {
+            format!("not counted: failures in deleted namespaces ({}); show them with --all", list_choices(&deleted))
+        });
+        for text in super::strays::describe_strays(&self.answer.stray).into_iter().chain(deleted) {
+            self.write_line(&text, DIM, &mut rest)?;
+        }
         for index in shown.clone() {
             writeln!(rest)?;
             self.write_problem(index, &mut rest)?;
@@ -483,6 +490,8 @@ mod tests {
             unknown: Vec::new(),
             hidden_failing: 0,
             earlier: Vec::new(),
+            stray: Vec::new(),
+            deleted_namespaces: Vec::new(),
             similar_names: Vec::new(),
             gaps: vec![Gap::new(GapKind::Window, "this gap does not fit into one line of a narrow terminal")],
             conclusion: "problems".into(),

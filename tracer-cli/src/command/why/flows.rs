@@ -12,13 +12,17 @@ use super::reconcile::reconcile;
 use super::routes::ClientRoutes;
 use super::series::{Report, ReportKind, Series, SeriesTable, is_http};
 use super::state::{Success, Successes};
+use super::strays::judge_strays;
 use super::subject::{NameMatches, Subject};
 use super::tries::{ClientWatch, judge_tries};
 use crate::records::names::RecordNames;
-use crate::records::{RecordedGaps, ReportTraits, SourceLine, SourceState, TimeRange, UnreadLookups, shared_handshake};
+use crate::records::{
+    RecordStanding, RecordedGaps, ReportTraits, SourceLine, SourceState, TimeRange, UnreadLookups, describe_unproven,
+    shared_handshake,
+};
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap, HashSet};
-use tracer_api::{Code, Line, PodPlaces, Problem, Record};
+use tracer_api::{Code, Gap, Line, PodPlaces, Problem, Record};
 use tracer_istio::net::Name;
 use tracer_recording::record_cache::RecordShape;
 
@@ -85,6 +89,17 @@ pub(super) struct SubjectFlows {
     nodes: BTreeSet<Name>,
     backing_workloads: BTreeSet<(String, String)>,
     pub(super) gateways: SeenGateways,
+    /// Whether a gateway has routed a call for the host that is the subject.
+    has_served_host: bool,
+}
+
+/// The subject's reports, sorted by their standing.
+#[derive(Debug)]
+pub(super) struct SubjectFindings {
+    pub(super) problems: Vec<Problem>,
+    pub(super) strays: Vec<Problem>,
+    /// Present if an application's flow is `RecordStanding::Unproven`.
+    pub(super) gap: Option<Gap>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -163,10 +178,15 @@ impl SearchResult {
                 .peers
                 .add_record(record, TimeRange::ALL, |server| server.is_none_or(|own| subject.includes(own)));
             self.unread_lookups.add_record(record);
+            self.flows.has_served_host |=
+                subject.is_host_of(&names) && names.backends().next().is_some() && !record.has_problem();
             let assumed = record.evidence.iter().filter(|line| line.kind == "assumed");
             let room = MAX_ASSUMPTIONS.saturating_sub(self.assumptions.len());
             self.assumptions.extend(assumed.take(room).map(|line| line.says.clone()));
             return RecordRole::OfSubject(self.flows.find_traits(record));
+        }
+        if RecordStanding::of(record) == RecordStanding::Stray {
+            return RecordRole::Uncounted;
         }
         if let Some(gateway) = names.gateway.filter(|own| own.other_hosts && record.has_problem()) {
             self.flows.gateways.add_unnamed_failure(gateway);
@@ -321,6 +341,10 @@ impl SubjectFlows {
             self.other_successes.extend(removed.success.filter(|_| has_worked));
             if let Some(report) = self.flows.get_mut(&better).and_then(|flow| flow.problem.as_mut()) {
                 report.route = report.route.or(removed.route);
+                if let Some(other) = removed.problem {
+                    let [own_ip, other_ip] = [report.series, other.series].map(|at| self.table.series[at].client_ip);
+                    report.standing = report.standing.join(other.standing, own_ip == other_ip);
+                }
                 report.is_confirmed |= removed.problem.is_some();
                 let failed = removed.problem.map(|own| own.series).filter(|at| self.table.series[*at].key.has_failure);
                 report.paired_with = report.paired_with.or(failed);
@@ -410,17 +434,35 @@ impl SubjectFlows {
         self.backing_workloads.clone()
     }
 
-    /// Returns the problems, the most important first.
-    pub(super) fn problems(&self, watch: &ClientWatch<'_>) -> Vec<Problem> {
+    /// Returns the problems, the most important first. `is_listed` selects the reports that belong to them.
+    pub(super) fn find_problems(
+        &self,
+        watch: &ClientWatch<'_>,
+        is_listed: impl Fn(RecordStanding) -> bool,
+    ) -> SubjectFindings {
         let is_in_series = |id: &str, series| {
             self.flows.get(&hash(id)).and_then(|flow| flow.problem).is_some_and(|report| report.series == series)
         };
         let mut reports = self.reconciled_reports();
+        judge_strays(&self.table.series, &mut reports, |own| {
+            let is_own_host = own.key.host.as_ref().is_some_and(|host| watch.subject.is_host(host));
+            is_own_host && !self.has_served_host || watch.subject.is_address(own.client_ip)
+        });
         judge_tries(&self.table.series, &self.routes, watch, &mut reports);
         let healthy = self.flows.iter().filter(|(id, _)| !self.flows_with_failures.contains(id));
         let folded = self.folds.find_successes(&reports, watch.sampled, &self.flows_with_failures);
         let others = folded.into_iter().chain(self.other_successes.iter().copied());
         let successes = Successes::new(&reports, healthy.filter_map(|(_, flow)| flow.success).chain(others));
-        group_problems(&self.table.series, &self.routes, &reports, &successes, watch, is_in_series)
+        let group = |reports: &[Report]| {
+            group_problems(&self.table.series, &self.routes, reports, &successes, watch, is_in_series)
+        };
+        let mut others: Vec<_> = reports.extract_if(.., |report| !is_listed(report.standing)).collect();
+        let unproven = others.iter().filter(|report| report.standing == RecordStanding::Unproven);
+        let unproven = unproven.map(|report| &self.table.series[report.series]);
+        let newest =
+            unproven.filter(|own| own.key.problem.traffic == "app").max_by_key(|own| (own.newest.time, &own.newest.id));
+        let gap = newest.map(|own| describe_unproven(&own.client, &own.key.problem.to, &own.newest.id));
+        others.retain(|report| report.standing == RecordStanding::Stray);
+        SubjectFindings { problems: group(&reports), strays: group(&others), gap }
     }
 }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use tracer_api::{Candidate, Example, FixLimits, Problem, ProblemState};
 
 /// The maximum number of examples for one problem.
-const MAX_EXAMPLES: usize = 8;
+pub(super) const MAX_EXAMPLES: usize = 8;
 
 /// A number of flows or requests. One record may stand for many similar flows, which are called repeated flows. The
 /// client's node and the server's node may each write such a record for the same flows. To avoid counting these flows

@@ -45,7 +45,9 @@ pub(super) fn reconcile(series: &[Series], mut reports: Vec<Report>) -> Vec<Repo
                     let is_free = source.paired_with.is_none() && other.paired_with.is_none();
                     let both = if is_other_node && is_free { source.count.min(other.count) } else { 0 };
                     if both > 0 {
-                        result.push(Report { explained_by, count: both, ..*source });
+                        let standing =
+                            source.standing.join(other.standing, !series[destination].client_ip.is_unspecified());
+                        result.push(Report { explained_by, standing, count: both, ..*source });
                         source.count -= both;
                         other.count -= both;
                         if other.kind == ReportKind::RepeatedFlows {

@@ -5,7 +5,7 @@
 
 use super::call::{FlowOrder, ObservedCall};
 use crate::command::text::describe_response;
-use crate::records::{RecordEndpoint, describe_lookup, rank_gateway};
+use crate::records::{RecordEndpoint, RecordStanding, describe_lookup, rank_gateway};
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -115,6 +115,7 @@ pub(super) struct Report {
     /// The index of the call in `ClientRoutes`, if the client's node has reported it.
     pub(super) route: Option<usize>,
     pub(super) kind: ReportKind,
+    pub(super) standing: RecordStanding,
     pub(super) call: ObservedCall,
     pub(super) order: Option<FlowOrder>,
     /// Whether these are tries that the client's proxy has repeated.
@@ -175,6 +176,7 @@ impl SeriesTable {
             explained_by: index,
             route,
             kind,
+            standing: RecordStanding::of(record),
             call,
             order: FlowOrder::of(&record.id),
             is_retried: false,

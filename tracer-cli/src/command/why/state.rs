@@ -189,11 +189,15 @@ fn has_fault_still(problem: &Problem) -> bool {
     problem.cause.as_deref() == Some(Cause::FaultInjected.code()) && problem.patch_unknown.is_none()
 }
 
-/// Returns whether a problem still fails, and is more than the probes that fail while any pod starts or ends.
+/// Returns whether a problem still fails, and is more than the probes and scrapes that fail while any pod starts or
+/// ends, such as a daemon's own.
 pub(super) fn is_lasting_failure(problem: &Problem) -> bool {
     // In a long rollout, the probes of one pod after another fail.
     let is_brief = |pod: &Example| pod.last.duration_since(pod.first) < MIN_SILENCE;
-    let is_brief_probe = problem.traffic == "probe" && problem.examples.iter().all(is_brief);
+    let is_of_restart = problem.traffic == "probe"
+        || problem.traffic == "scrape"
+            && (origin_of(problem) == Origin::Runtime || has_trait(problem, ReasonTrait::DepartedPod));
+    let is_brief_probe = is_of_restart && problem.examples.iter().all(is_brief);
     problem.state == ProblemState::Failing && !is_brief_probe
 }
 

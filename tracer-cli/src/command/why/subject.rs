@@ -87,6 +87,19 @@ impl Subject {
         }
     }
 
+    /// Returns the namespace, if the subject is a whole one.
+    pub(super) fn namespace(&self) -> Option<&str> {
+        if let SubjectScope::Namespace(own) = &self.scope { Some(own) } else { None }
+    }
+
+    pub(super) fn is_address(&self, address: IpAddr) -> bool {
+        self.scope == SubjectScope::Address(address)
+    }
+
+    pub(super) fn is_host(&self, host: &str) -> bool {
+        matches!(&self.scope, SubjectScope::Name { host: Some(own), .. } if own == host)
+    }
+
     pub(super) fn can_be_host(&self) -> bool {
         matches!(self.scope, SubjectScope::Name { host: Some(_), .. })
     }

@@ -14,10 +14,21 @@ const COUNT: usize = 3;
 const FROM: usize = 4;
 const TO: usize = 5;
 const REASON: usize = 6;
+const MIN_CANDIDATES: usize = 24;
 const GAP: &str = "  ";
 /// The steps by which a table is made narrower until it fits: a column and its new width. 0 removes the column.
-const CUTS: [(usize, usize); 9] =
-    [(REASON, 48), (FROM, 24), (FROM, 0), (TO, 40), (REASON, 24), (LAST, 0), (COUNT, 0), (TO, 12), (REASON, 0)];
+const CUTS: [(usize, usize); 10] = [
+    (REASON, 48),
+    (FROM, 24),
+    (FROM, 16),
+    (FROM, 0),
+    (TO, 40),
+    (REASON, 24),
+    (LAST, 0),
+    (COUNT, 0),
+    (TO, 12),
+    (REASON, 0),
+];
 
 /// Writes a row for each problem. The rows are numbered from 1.
 pub(super) fn write_table(
@@ -27,7 +38,7 @@ pub(super) fn write_table(
     out: &mut String,
 ) -> fmt::Result {
     let rows: Vec<_> = (1..).zip(problems).map(|(number, problem)| to_cells(number, problem, format)).collect();
-    let widths = fit_widths(&rows, columns);
+    let widths = fit_widths(&rows, problems, columns);
     writeln!(out, "{}", paint(&join_cells(&HEADINGS.map(str::to_owned), widths, Style::new()), DIM))?;
     for (cells, problem) in rows.iter().zip(problems) {
         let style = match problem.state {
@@ -90,12 +101,18 @@ fn to_cells(number: usize, problem: &Problem, format: &dyn Fn(Timestamp) -> Stri
     [number.to_string(), state, format(problem.last), count, from, problem.to.clone(), verdict]
 }
 
-fn fit_widths(rows: &[[String; 7]], columns: usize) -> [usize; 7] {
+fn fit_widths(rows: &[[String; 7]], problems: &[&Problem], columns: usize) -> [usize; 7] {
     let mut widths = HEADINGS.map(str::len);
     for (column, width) in widths.iter_mut().enumerate() {
         *width = rows.iter().map(|cells| cells[column].chars().count()).fold(*width, usize::max);
     }
     let wanted = widths;
+    // A list of candidates gets only the room that the other columns leave.
+    let needed = rows.iter().zip(problems).map(|(cells, problem)| {
+        let width = cells[REASON].chars().count();
+        if problem.reason.is_none() && problem.candidates.len() > 1 { width.min(MIN_CANDIDATES) } else { width }
+    });
+    widths[REASON] = needed.fold(HEADINGS[REASON].len(), usize::max);
     let total = |widths: &[usize; 7]| {
         widths.iter().filter(|width| **width > 0).map(|width| width + GAP.len()).sum::<usize>() - GAP.len()
     };

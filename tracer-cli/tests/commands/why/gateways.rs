@@ -13,6 +13,7 @@ use tempfile::NamedTempFile;
 struct Tape {
     file: NamedTempFile,
     namespace: String,
+    client_ip: String,
 }
 
 impl Tape {
@@ -34,7 +35,33 @@ impl Tape {
         let kept: Vec<&str> = lines.iter().map(|(text, _)| *text).collect();
         let file = NamedTempFile::new().unwrap();
         fs::write(&file, format!("{}\n{}\n", kept.join("\n"), json!({"end": {"inputs": kept.len() - 1}}))).unwrap();
-        Self { file, namespace: client["metadata"]["namespace"].as_str().unwrap().to_owned() }
+        Self { file, namespace: client["metadata"]["namespace"].as_str().unwrap().to_owned(), client_ip: ip.to_owned() }
+    }
+
+    /// Gives the client's sockets an address outside the cluster.
+    fn move_client_outside(&self) {
+        let text = fs::read_to_string(&self.file).unwrap();
+        fs::write(&self.file, text.replace(&format!("\"{}:", self.client_ip), "\"203.0.113.9:")).unwrap();
+    }
+
+    /// Deletes the scenario's namespace and its pods at the end of the tape.
+    fn delete_namespace(&self) {
+        let text = fs::read_to_string(&self.file).unwrap();
+        let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+        lines.pop();
+        let values: Vec<Value> = lines.iter().map(|line| serde_json::from_str(line).unwrap()).collect();
+        let at = values.iter().filter_map(|line| line["socket"]["at"].as_u64()).max().unwrap();
+        for object in values.iter().map(|line| &line["cluster"]["event"]["applied"]) {
+            let (kind, own) = (&object["kind"], &object["metadata"]);
+            let (namespace, name) = (own["namespace"].as_str().unwrap_or_default(), &own["name"]);
+            if kind == "Pod" && namespace == self.namespace || kind == "Namespace" && *name == self.namespace {
+                let created = &own["creationTimestamp"];
+                let deleted = json!({"kind": kind, "namespace": namespace, "name": name, "created": created});
+                lines.push(json!({"cluster": {"at": at, "event": {"deleted": deleted}}}).to_string());
+            }
+        }
+        lines.push(json!({"end": {"inputs": lines.len() - 1}}).to_string());
+        fs::write(&self.file, lines.join("\n") + "\n").unwrap();
     }
 
     /// Asks about a host, or about a workload of the scenario.
@@ -123,4 +150,32 @@ fn a_gateway_that_ends_tls_is_never_called_healthy() {
         assert!(answer["troubles"] == json!([]) && has_gap(&answer, "gateway-tls"), "{answer:#}");
         assert!(!text.contains("no problems"), "{text}");
     }
+}
+
+#[test]
+fn an_outage_of_outside_clients_keeps_its_count() {
+    for scenario in ["unknown-host", "unknown-server-name", "http-1-0", "route-not-bound", "missing-secret"] {
+        let tape = Tape::without_client(&format!("gateway-{scenario}"));
+        let inside = tape.ask("gateway");
+        tape.move_client_outside();
+        let outside = tape.ask("gateway");
+        assert_eq!(outside["troubles"][0]["from"], json!(["203.0.113.9"]), "{scenario}: {outside:#}");
+        for key in ["reason", "cause", "count"] {
+            assert_eq!(outside["troubles"][0][key], inside["troubles"][0][key], "{scenario}: {outside:#}");
+        }
+    }
+}
+
+#[test]
+fn a_deleted_namespace_is_no_problem_of_the_cluster() {
+    let tape = Tape::without_client("gateway-denied");
+    let lists_problem = |args: &[&str]| {
+        let answer = answer(&command(args).args(["-o", "json", "--tape"]).arg(tape.file.path()).output().unwrap());
+        let is_listed = answer["troubles"].to_string().contains(&tape.namespace);
+        assert_ne!(is_listed, answer["deleted_namespaces"].to_string().contains(&tape.namespace), "{answer:#}");
+        is_listed
+    };
+    assert!(lists_problem(&[]));
+    tape.delete_namespace();
+    assert!(!lists_problem(&[]) && lists_problem(&["--all"]) && lists_problem(&["-n", &tape.namespace]));
 }

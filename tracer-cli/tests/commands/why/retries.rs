@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 const APP_ERROR: Flow = Flow { class: "undetermined", reason: None, symptom: true, second: 10, ..ROUTED };
 const HANDSHAKE: Flow = Flow { reason: Some("mesh-handshake-failed"), cause: None, second: 10, ..REJECTED };
 
-fn changed(flow: &Flow, change: impl FnOnce(&mut Value)) -> String {
+pub(super) fn changed(flow: &Flow, change: impl FnOnce(&mut Value)) -> String {
     let mut value: Value = serde_json::from_str(&record(flow)).unwrap();
     change(&mut value);
     value.to_string()
@@ -39,7 +39,7 @@ fn a_flow_whose_candidates_all_work_is_no_problem() {
     for (classes, outcome, count) in [
         (["mesh-routed", "opaque-tcp"], "established", 0),
         (["mesh-routed", "opaque-tcp"], "still-connecting", 1),
-        (["mesh-routed", "rejected"], "established", 1),
+        (["mesh-routed", "rejected"], "reset", 1),
     ] {
         let open = Flow { class: "undetermined", reason: None, outcome, ..ROUTED };
         let line = changed(&open, |value| value["candidates"] = candidates(classes));

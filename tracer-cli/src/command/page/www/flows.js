@@ -206,7 +206,10 @@ function summarize(record, line) {
     isHttp: record.scope === "first-request",
     isFromSidecar: reporter === "destination" && client.mesh === "sidecar",
     canBeRetried: canBeRetried(record),
-    isOnlyRouteOpen: isOnlyRouteOpen(record),
+    // The server adds `no_problem` (`flow_feed.rs`).
+    isOnlyRouteOpen: isOnlyRouteOpen(record) || record.no_problem === "open",
+    isStray: record.no_problem === "stray",
+    visit: gateway ? `${client.ip} ${gateway.host}` : null,
     ips: [client.ip, server.ip],
     port: String(server.port),
     pair: `${source} → ${target}`,

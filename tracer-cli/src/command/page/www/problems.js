@@ -11,6 +11,7 @@ import { MAX_DISTANCE, hasProblem } from "./state.js";
  * @property {string} response
  * @property {string} destination
  * @property {string} pair
+ * @property {?string} visit
  * @property {?string} handshake
  * @property {?string[]} folded
  * @property {boolean} isHttp
@@ -40,17 +41,29 @@ import { MAX_DISTANCE, hasProblem } from "./state.js";
 /** Two nodes' reports of one request are in the same period of this many milliseconds, or in adjacent periods. */
 const PERIOD = 10000;
 
-/** Returns `{ problems, counted, flows }` for `flows`. `counted` has the items whose counts add up: of two nodes' reports
+/** Returns `{ problems, counted, flows, strays }` for `flows`. `counted` has the items whose counts add up: of two nodes' reports
     of the same calls, it has one. `allFlows` also has the flows that the filter hides, which may explain the others.
     @param {Flow[]} flows @param {Flow[]} allFlows */
 export function countAll(flows, allFlows) {
-  const distinct = removeSecondReports(removeFoldedCopies(flows));
+  const distinct = removeSecondReports(removeFoldedCopies(removeStrayCopies(flows)));
   const { failed, hidden } = judgeTries(distinct.filter(hasProblem), allFlows);
   const problems = [...groupByCause(failed, allFlows, false), ...groupByCause(hidden, allFlows, true)];
   const counted = distinct.filter((flow) => !flow.isFailure && flow.class !== "rejected");
   // A request whose route worked has the class of its flow, which is counted already.
   for (const problem of problems) for (const flow of problem.counted) if (flow.class === "rejected") counted.push(flow);
-  return { problems, counted, flows: countFlows(distinct) };
+  return { problems, counted, flows: countFlows(distinct), strays: sumCounts(distinct.filter((flow) => flow.isStray)) };
+}
+
+/** Removes what the own node of a stray client with `hostNetwork` reports of the same calls, as `why/strays.rs` does.
+    @param {Flow[]} flows */
+function removeStrayCopies(flows) {
+  const strays = flows.filter((flow) => flow.isStray);
+  if (strays.length === 0) return flows;
+  const known = new Set(strays.flatMap(({ visit, handshake }) => [visit, `${visit} ${handshake}`]));
+  /** @param {Flow} flow */
+  const isCopy = ({ visit, handshake, isFailure, reason, response }) =>
+    handshake === null ? isFailure && !reason && response === "" && known.has(visit) : known.has(`${visit} ${handshake}`);
+  return flows.filter((flow) => flow.reporter !== "source" || !isCopy(flow));
 }
 
 /** Returns a text such as `2 problems: 10 failed requests, 1 flow rejected`. It is empty if there is no problem.

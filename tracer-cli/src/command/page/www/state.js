@@ -22,6 +22,7 @@ import { BY_CONFIGURATION, BY_REQUEST, OF_DEPARTED_POD } from "./reasons.js";
  * @property {boolean} isLookup
  * @property {boolean} isConnecting
  * @property {boolean} isOnlyRouteOpen
+ * @property {boolean} isStray
  * @property {boolean} hasWorked
  * @property {boolean} dependsOnRequest
  * @property {string} caller
@@ -42,7 +43,7 @@ const MIN_SERIES = 3;
 /** Returns whether a flow belongs to a problem. A pool or a check of the port opens connections and never uses them.
     @param {Flow} flow */
 export function hasProblem(flow) {
-  return flow.class === "rejected" || Boolean(flow.symptom)
+  return (flow.class === "rejected" && !flow.isStray) || Boolean(flow.symptom)
     || (flow.class === "undetermined" && flow.reason !== "no-payload" && !flow.isOnlyRouteOpen);
 }
 

@@ -83,6 +83,7 @@ export function showWhy(view, flows, allFlows, tally, filter, coverage, onOpen) 
     groups.length === 0 ? html("p", { class: "empty" }, UNSEEN) : html("table", { class: "problems" },
       html("thead", {}, html("tr", {}, ...HEADINGS.map((heading) => html("th", {}, heading)))), html("tbody", {}, ...rows)),
     groups.length > MAX_CAUSES ? html("p", { class: "empty" }, `${countOf(groups.length - MAX_CAUSES, "more problem")}. Use a filter to see them.`) : "",
+    tally.strays > 0 ? html("p", { class: "empty" }, `Not counted: ${countOf(tally.strays, "failed call")} of scanners or broken outside clients at gateways.`) : "",
     details,
     limitations.length > 0 ? html("div", { class: "empty" }, html("strong", {}, "This answer is incomplete"), html("ul", {}, ...limitations.map((text) => html("li", {}, text)))) : "");
 }

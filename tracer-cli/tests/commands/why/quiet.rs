@@ -1,0 +1,110 @@
+//! Tests what `why` does not count as a problem, and the similar cases that it must count.
+
+use super::flow_records::*;
+use super::retries::changed;
+use serde_json::{Value, json};
+
+const OPEN: Flow = Flow { class: "undetermined", reason: None, outcome: "established", ..ROUTED };
+const REASONS: [&str; 4] = ["app-not-listening", "plaintext-to-strict", "server-first-stall", "authorization-denied"];
+
+pub(crate) fn open_flow(fields: &Value) -> String {
+    changed(&OPEN, |value| {
+        value["candidates"] =
+            json!(REASONS.map(|reason| json!({"class": "rejected", "reason": reason, "cause": null})));
+        value.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
+    })
+}
+
+fn evidence(kind: &str, says: &str) -> Value {
+    json!([{"kind": kind, "leg": "app", "says": says}])
+}
+
+/// Returns the answer of a guard, whose exit status must agree with the conclusion.
+fn ask_guard(lines: &[String], args: &[&str]) -> Value {
+    let output = why_at_end(
+        journal(lines).path(),
+        &[args, &["-o", "json", "--fail-on", "rejected", "--allow-gaps", "node"]].concat(),
+    );
+    let answer = answer(&output);
+    let is_clear = problems(&answer).is_empty() && !limitation_codes(&answer).contains(&"open-outcome");
+    assert_eq!(output.status.success(), is_clear, "{answer:#}");
+    answer
+}
+
+#[test]
+fn an_open_verdict_is_a_problem_only_with_evidence_of_failure() {
+    let answered = |kind, says| json!({"bytes_received": 9, "evidence": evidence(kind, says)});
+    for (fields, conclusion) in [
+        (json!({"seen_from": "middle", "bytes_received": 9, "outcome": "reset"}), "clear"),
+        (answered("first-bytes", "HTTP 200 from upstream"), "clear"),
+        (answered("first-bytes", "HTTP 404 from the application"), "clear"),
+        (json!({"seen_from": "middle", "bytes_sent": 0}), "incomplete"),
+        (answered("first-bytes", "the answer is TLS"), "incomplete"),
+        (answered("first-bytes", "HTTP 503 from upstream"), "problems"),
+        (answered("local-refused", "refused"), "problems"),
+        (json!({"outcome": "closed"}), "problems"),
+        (json!({"outcome": "still-connecting"}), "problems"),
+    ] {
+        let lines = [open_flow(&fields)];
+        assert_eq!(ask_guard(&lines, &[])["conclusion"], conclusion, "{fields}");
+        assert!(!why_at_end(journal(&lines).path(), &["--fail-on", "undetermined"]).status.success(), "{fields}");
+    }
+}
+
+#[test]
+fn a_long_list_of_candidates_leaves_room_for_the_clients() {
+    let far = Flow {
+        id: 2,
+        client: "accounting/monthly-reports-0",
+        server: "accounting/ledger-of-all-the-shops-0",
+        ..REJECTED
+    };
+    let lines = [open_flow(&json!({"outcome": "reset"})), record(&Flow { cause: None, ..far })];
+    let text = stdout(&why_at_end(journal(&lines).path(), &[]));
+    assert!(text.contains("  FROM  "), "{text}");
+}
+
+/// Returns an outside client's call: one that `works`, or one that fails and has this kind of evidence.
+pub(crate) fn visit(second: u32, host: &str, kind: &str) -> String {
+    let failed = Flow { reason: Some("gateway-handshake-failed"), cause: None, ..REJECTED };
+    let flow = Flow { second, id: second, server: "edge/gateway-0", ..if kind == "works" { ROUTED } else { failed } };
+    changed(&flow, |value| {
+        value["client"] = json!({"ip": "203.0.113.9", "port": 4000, "pod_unknown": "external", "mesh": "none"});
+        value["gateway"] = json!({"namespace": "edge", "workload": "gateway", "host": host, "backends": ["shop/web"]});
+        (value["reporter"], value["evidence"]) = (json!("destination"), evidence(kind, "seen"));
+    })
+}
+
+#[test]
+fn stray_clients_are_one_line_until_they_become_an_outage() {
+    let mut lines = vec![
+        visit(1, "shop.example", "works"),
+        visit(2, "shop.example", "stray-client"),
+        visit(3, "other.example", "stray-client"),
+        visit(500, "shop.example", "stray-client"),
+    ];
+    for args in [&[][..], &["shop/web"], &["-n", "shop"], &["shop.example"], &["edge/gateway"]] {
+        let answer = ask_guard(&lines, args);
+        assert!(answer["conclusion"] != "problems" && answer["stray"][0]["count"].as_u64() >= Some(2), "{answer:#}");
+    }
+    let text = stdout(&why_at_end(journal(&lines).path(), &[]));
+    assert!(
+        text.contains("not counted: 3 failed calls of scanners or broken outside clients at edge/gateway"),
+        "{text}"
+    );
+    for (asked, count) in [("--all", 3), ("203.0.113.9", 3), ("other.example", 1)] {
+        assert_eq!(ask_guard(&lines, &[asked])["troubles"][0]["count"], count, "{asked}");
+    }
+    lines.push(visit(501, "shop.example", "closed"));
+    let answer = ask_guard(&lines, &["shop.example"]);
+    assert_eq!([&answer["troubles"][0]["count"], &answer["stray"][0]["count"]], [2, 1], "{answer:#}");
+}
+
+#[test]
+fn a_scrape_of_a_replaced_daemon_is_a_problem_only_if_it_lasts() {
+    for (seconds, conclusion) in [([1, 31], "clear"), ([1, 91], "problems")] {
+        let stale = Flow { traffic: "scrape", reason: Some("stale-pod-ip"), cause: None, ..REJECTED };
+        let [first, last] = seconds.map(|second| record(&Flow { second, id: 1 + second, ..stale }));
+        assert_eq!(ask_guard(&[record(&ROUTED), first, last], &[])["conclusion"], conclusion);
+    }
+}
