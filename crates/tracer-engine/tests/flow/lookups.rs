@@ -52,8 +52,10 @@ fn deny(namespace: &str, direction: PolicyDirection) -> Fact {
 fn event(name: &str, result: LookupResult, server: &str) -> LookupEvent {
     let owner = SocketOwner { uid: 2000, ..SocketOwner::default() };
     let socket = Socket { cookie: Cookie(0), local: endpoint("10.244.1.40:4000"), remote: endpoint(server), owner };
-    let (at, lookup) =
-        (Ktime(0) + Duration::from_mins(1), Lookup { name: name.into(), result, other_names: false, is_tcp: false, has_worked: false });
+    let (at, lookup) = (
+        Ktime(0) + Duration::from_mins(1),
+        Lookup { name: name.into(), result, other_names: false, is_tcp: false, has_worked: false },
+    );
     LookupEvent { at, since: at, socket, lookup, count: 3, has_denial: result.is_denial(), stopped_at: None }
 }
 

@@ -199,7 +199,13 @@ impl ClientLookups {
     }
 
     fn add_unread(&mut self, socket: Socket, count: u64, at: Ktime) {
-        let lookup = Lookup { name: "".into(), result: LookupResult::Unread, other_names: false, is_tcp: false, has_worked: false };
+        let lookup = Lookup {
+            name: "".into(),
+            result: LookupResult::Unread,
+            other_names: false,
+            is_tcp: false,
+            has_worked: false,
+        };
         self.add_event(LookupEvent { at, since: at, socket, lookup, count, has_denial: false, stopped_at: None });
     }
 
