@@ -23,6 +23,7 @@ mod unpushed_mtls;
 
 pub(crate) use calls::{client_bytes, to_accepting_pod};
 pub(crate) use gateway::{find_accepting_gateway, find_called_gateway, find_gateway};
+pub(crate) use older::find_likely_service;
 pub use predictor::FactsPredictor;
 pub use report::Classification;
 pub(crate) use report::{connect_outcome, find_assumption, unmatched_syn_record};

@@ -81,7 +81,8 @@ fn write_shed(shed: &[Shedding], now: Timestamp, out: &mut (impl Write + ?Sized)
     pods.sort_by_key(|pod| Reverse(pod.until));
     for pod in pods.iter().take(MAX_LINES) {
         let age = format_age(now.duration_since(pod.until).as_secs().max(0).unsigned_abs());
-        writeln!(out, "budget   {} was past it {age} ago; only counted: {}", pod.name(), pod.describe_counts())?;
+        let limit = if pod.untracked > 0 { "it or its share of the socket table" } else { "it" };
+        writeln!(out, "budget   {} was past {limit} {age} ago; only counted: {}", pod.name(), pod.describe_counts())?;
     }
     if pods.len() > MAX_LINES {
         writeln!(out, "budget   and {} more; see -o json", pods.len() - MAX_LINES)?;

@@ -206,7 +206,8 @@ impl ReportTraits<'_> {
             let fills_path = own.reason.is_some() && other.gateway_rank > 0 && other.candidates.is_empty();
             let explains_other = is_rejected && other.reason.is_none() && (is_candidate || fills_path);
             let has_failed = is_rejected && (own.by_source || own.has_failure);
-            (explains_other, own.gateway_rank, has_failed, own.class != "undetermined", own.by_source)
+            let has_verdict = is_rejected || own.class != "undetermined" && own.reason.is_some();
+            (explains_other, own.gateway_rank, has_failed, has_verdict, own.by_source)
         };
         rank(self, other) > rank(other, self)
     }

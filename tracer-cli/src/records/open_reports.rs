@@ -1,6 +1,6 @@
 //! Keeps undetermined reports until another report of their connection has a verdict.
 //!
-//! The server's node rarely knows the address that the client called, so its report of a healthy call is undetermined.
+//! The server's node rarely knows the address that the client called, so its report of a healthy call can be undetermined.
 
 use std::collections::BTreeMap;
 use tracer_api::{Candidate, Record};
@@ -21,7 +21,7 @@ pub(crate) struct OpenReports {
 impl OpenReports {
     /// Settles the other reports of a record's connection, if the record has a verdict and no problem.
     pub(crate) fn settle(&mut self, record: &Record) {
-        let is_healthy = !record.has_problem() && record.class != Class::Undetermined.code();
+        let is_healthy = !record.has_problem() && record.class != Class::Undetermined.code() && record.reason.is_some();
         let folded = record.folded_flows().filter_map(|flow| flow.handshake);
         for handshake in folded.chain(record.handshake.as_deref()).filter(|_| is_healthy) {
             self.open.remove(handshake);

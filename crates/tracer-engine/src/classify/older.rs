@@ -7,8 +7,10 @@ use crate::flow::FlowView;
 use crate::record::{EvidenceKind, EvidenceLine, LegKind};
 use crate::socket::Protocol;
 use smallvec::SmallVec;
+use std::sync::Arc;
 use tracer_istio::mesh::index::{AddressOwner, Index};
-use tracer_istio::net::{Ktime, Name};
+use tracer_istio::mesh::registry::RegistryService;
+use tracer_istio::net::{Endpoint, Ktime, Name};
 use tracer_istio::verdict::Class;
 use tracer_istio::walk::outcome::{ArrivalEnd, ClientBytes, MaybeKnown};
 
@@ -40,20 +42,24 @@ pub(super) fn infer_first_bytes(flow: &FlowView<'_>) -> ClientBytes {
     }
 }
 
+/// Returns the Service whose name resolves to this address. Without a request, that name is taken for the Host.
+pub(crate) fn find_likely_service(index: &Index, to: Endpoint, at: Ktime) -> Option<&Arc<RegistryService>> {
+    match index.address_owner(to.ip, at) {
+        AddressOwner::Service(service) => Some(service),
+        AddressOwner::Pod(_) => index
+            .services_with_endpoint(to.ip)
+            .find_map(|(service, port, _)| (service.is_headless() && port.number == to.port).then_some(service)),
+        _ => None,
+    }
+}
+
 impl LastingConnection {
     /// `settled` is the time by which a proxy has closed every older connection that it rejects.
     pub(super) fn find(index: &Index, flow: &FlowView<'_>, settled: Ktime, now: Ktime) -> Option<Self> {
         let root = Some(flow.root).filter(|_| is_older(flow))?;
         let is_used = root.has_server_payload() || root.is_open() && root.has_client_payload();
         let called = root.client.as_ref().filter(|_| root.first_from_client().is_none());
-        let called = called.map(|client| (client.socket.remote, index.address_owner(client.socket.remote.ip, now)));
-        let service = called.and_then(|(to, owner)| match owner {
-            AddressOwner::Service(service) => Some(service),
-            AddressOwner::Pod(_) => index
-                .services_with_endpoint(to.ip)
-                .find_map(|(service, port, _)| (service.is_headless() && port.number == to.port).then_some(service)),
-            _ => None,
-        });
+        let service = called.and_then(|client| find_likely_service(index, client.socket.remote, now));
         let is_to_pod = service.is_some_and(|own| own.is_headless());
         (is_used && root.closed_at().unwrap_or(now) >= settled).then(|| Self {
             protocol: find_protocol(flow),

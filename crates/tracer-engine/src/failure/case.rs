@@ -5,16 +5,19 @@ use super::clues::{Clue, ClueKind, ClueTable};
 use super::gateway::{GatewayCall, Gateways};
 use super::old_route;
 use super::sign::{Sighting, Sign, Unanswered, Vantage};
-use crate::classify::{client_bytes, find_accepting_gateway, find_called_gateway, to_accepting_pod};
+use crate::classify::{
+    client_bytes, find_accepting_gateway, find_called_gateway, find_likely_service, to_accepting_pod,
+};
 use crate::flow::SocketRole;
 use crate::record::LegKind;
-use crate::socket::{Payload, Socket};
+use crate::socket::{AnswerError, Payload, ResponseBody, Socket};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tracer_istio::limits::{self, CallLimits};
 use tracer_istio::mesh::facts::{Enrolment, Pod};
 use tracer_istio::mesh::index::{AddressOwner, Index};
+use tracer_istio::mesh::registry::RegistryService;
 use tracer_istio::net::{Endpoint, HBONE_PORT, Ktime};
 use tracer_istio::timeline::Timeline;
 use tracer_istio::verdict::Verdict;
@@ -75,7 +78,7 @@ impl<'a> Knowledge<'a> {
             Vantage::Source | Vantage::Destination => self.pod_with(seen.client.ip, seen.at),
             Vantage::Local => None,
         };
-        let sends = || first_payload.map_or_else(|| assumed_bytes(seen), client_bytes);
+        let sends = || first_payload.map_or_else(|| assumed_bytes(self.index, seen), client_bytes);
         let call = (seen.vantage == Vantage::Source && seen.role == SocketRole::App).then(|| Call {
             from: client.map_or(CallSource::Ip(seen.client.ip), |pod| CallSource::Pod(pod.key.clone())),
             to: seen.server,
@@ -138,10 +141,24 @@ fn is_balanced(outcomes: &[Outcome], called: IpAddr) -> bool {
 }
 
 /// Returns what a client sends whose first bytes were not seen.
-fn assumed_bytes(seen: &Sighting) -> ClientBytes {
+fn assumed_bytes(index: &Index, seen: &Sighting) -> ClientBytes {
     let is_http = matches!(seen.sign, Sign::Answer(_) | Sign::Unknown(_) | Sign::Unanswered(Unanswered::GivenUp))
         || seen.ending.is_some_and(|ending| ending.is_http());
-    if is_http { ClientBytes::Http { http2: false, host: MaybeKnown::Unknown } } else { ClientBytes::Unknown }
+    if !is_http {
+        return ClientBytes::Unknown;
+    }
+    // A proxy answers an unknown Host itself, and without a phrase.
+    let may_lack_route = matches!(seen.sign, Sign::Answer(AnswerError::Response { head, .. })
+        if head.upstream_service_time != Some(true) && !head.body.is_some_and(ResponseBody::is_phrase));
+    // A gateway serves other names than that of its Service.
+    let has_own_name = |service: &&Arc<RegistryService>| {
+        let endpoints = service.ports.first().map(|port| index.kube_proxy_endpoints(service, port, seen.at));
+        endpoints.iter().flatten().filter_map(|endpoint| endpoint.pod).all(|pod| *pod.enrolment != Enrolment::Gateway)
+    };
+    let is_assumed = seen.is_adopted && seen.vantage == Vantage::Source && !may_lack_route;
+    let service = is_assumed.then(|| find_likely_service(index, seen.server, seen.at).filter(has_own_name)).flatten();
+    let host = service.map_or(MaybeKnown::Unknown, |own| MaybeKnown::Known(Some(own.hostname.clone())));
+    ClientBytes::Http { http2: false, host }
 }
 
 pub(super) fn has_sidecar(pod: &Pod) -> bool {

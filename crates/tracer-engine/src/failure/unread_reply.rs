@@ -9,9 +9,8 @@ use crate::record::LegKind;
 use crate::replies::Feature;
 use crate::socket::ReplyForm;
 use tracer_istio::gap::GapKind;
-use tracer_istio::mesh::index::AddressOwner;
 use tracer_istio::verdict::Reason;
-use tracer_istio::walk::outcome::{ClientBytes, Component, MaybeKnown};
+use tracer_istio::walk::outcome::{ClientBytes, Component};
 use tracer_istio::walk::walk_mesh;
 
 /// Returns a gap unless the form is certain, or the facts or other sockets show why a proxy replies.
@@ -30,17 +29,13 @@ pub(super) fn explain(case: &Case<'_>, form: ReplyForm) -> Finding {
     }
 }
 
-/// Returns the case with the outcomes of all requests, which evaluate the policies. A client that has called the address of
-/// a Service is taken to name this Service.
+/// Returns the case with the outcomes of all requests, which evaluate the policies.
 fn simulate_any_request<'a>(case: &Case<'a>) -> Option<Case<'a>> {
     let (index, at) = (case.known.index, case.seen.at);
     let mut call = case.call.clone().filter(|_| case.new_route.is_none())?;
     call.circumstances.any_request = true;
-    if let ClientBytes::Http { http2, host: host @ MaybeKnown::Unknown } = &mut call.sends {
+    if let ClientBytes::Http { http2, .. } = &mut call.sends {
         *http2 = true;
-        if let AddressOwner::Service(service) = index.address_owner(call.to.ip, at) {
-            *host = MaybeKnown::Known(Some(service.hostname.clone()));
-        }
     }
     let (outcomes, limits, clues) = (walk_mesh(index, &call, at), case.limits.clone(), case.clues.clone());
     Some(Case { call: Some(call), outcomes, limits, clues, new_route: None, gateway: None, ..*case })

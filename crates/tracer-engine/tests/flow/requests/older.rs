@@ -8,7 +8,7 @@ use tracer_engine::socket::{
     Answer, AnswerError, Direction, History, Payload, Protocol, ResponseBody, Socket, SocketChange,
 };
 use tracer_istio::mesh::facts::MtlsMode;
-use tracer_istio::verdict::{Basis, Class, Reason};
+use tracer_istio::verdict::{Basis, Class, Reason, Security};
 
 const USED: History = History { client: Direction::Sent, protocol: None, has_sent: true, has_received: true };
 
@@ -96,4 +96,12 @@ fn counts_what_a_sidecar_denies_to_an_outside_client() {
     let answer = Answer { direction: Direction::Sent, error, waited: None, open_requests: 1, is_first: false };
     scene.emit(socket, SocketChange::Answered(answer));
     assert_eq!(scene.only_failure(&[SERVER]).verdict.reason, Some(Reason::AuthorizationDenied));
+}
+
+#[test]
+fn a_denied_channel_keeps_the_mutual_tls_of_its_service() {
+    let (mut scene, channel) = find(MtlsMode::Strict, CLIENT, VIP, History { protocol: Some(Protocol::Http2), ..USED });
+    scene.answer(&channel, &payloads::destination_proxy_response(403, ResponseBody::AccessDenied), false);
+    let verdict = scene.only_failure(&[CLIENT]).verdict;
+    assert_eq!((verdict.reason, verdict.security), (Some(Reason::AuthorizationDenied), Security::MutualTls));
 }

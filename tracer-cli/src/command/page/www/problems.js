@@ -137,7 +137,7 @@ function removeSecondReports(flows) {
   for (const flow of flows) if (flow.reporter === "destination" && flow.handshake !== null) destinations.set(flow.handshake, flow);
   if (destinations.size === 0) return flows;
   /** @param {Flow} flow */
-  const rank = (flow) => flow.class === "rejected" ? (flow.reason ? 3 : 2) : flow.class === "undetermined" ? 0 : 1;
+  const rank = (flow) => flow.class === "rejected" ? (flow.reason ? 3 : 2) : flow.class === "undetermined" || !flow.reason ? 0 : 1;
   const removed = new Set();
   for (const flow of flows) {
     const other = flow.reporter === "source" ? destinations.get(flow.handshake) : undefined;
