@@ -148,7 +148,7 @@ pub fn adopt_open(cookie: u64, sk: Sock, sending: u32) {
     }
     let Some(socket) = new.insert(cookie) else {
         // Another CPU may just have adopted the socket.
-        if !live_sockets::is_in_overflow(cookie) {
+        if !live_sockets::may_have_entry(cookie) {
             note_untracked(&raw mut new.info, untracked::USED);
         }
         return;

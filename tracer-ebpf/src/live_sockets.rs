@@ -354,10 +354,12 @@ pub fn find(cookie: u64) -> Option<&'static mut TrackedSocket> {
     }
 }
 
-/// Returns true even while the entry is being written.
+/// Returns whether the socket has an entry, or one that may be its own is being written.
 #[inline(always)]
-pub fn is_in_overflow(cookie: u64) -> bool {
-    OVERFLOW.get_ptr(cookie).is_some()
+pub fn may_have_entry(cookie: u64) -> bool {
+    // SAFETY: as in `find_in_array`.
+    let own = slot(cookie).map_or(0, |slot| unsafe { (&raw const (*slot).cookie).read_volatile() });
+    own == cookie || own == BUSY || OVERFLOW.get_ptr(cookie).is_some()
 }
 
 /// Returns the entry of a socket, without making the kernel assign a cookie.

@@ -163,7 +163,9 @@ pub fn find_caveats(index: &Index, call: &Call, reason: Reason, as_of: Ktime) ->
     let mut caveats = find_fact_caveats(index, call, as_of);
     // The flow has passed a policy if the network plugin does not enforce it.
     let has_reason = |outcomes: &[Outcome]| outcomes.iter().any(|outcome| can_end_with(outcome, reason));
-    if !has_reason(&outcomes) && !has_reason(&walk::walk_mesh(index, call, as_of)) {
+    // The daemon that has seen the call may have had the routes.
+    let lacks_routes = index.lacks_gateway_routes() && outcomes.iter().any(|own| own.reason == Reason::ToGateway);
+    if !lacks_routes && !has_reason(&outcomes) && !has_reason(&walk::walk_mesh(index, call, as_of)) {
         caveats.insert(0, Caveat::ChangedFacts);
     }
     add_new(&mut caveats, outcomes.into_iter().flat_map(|outcome| outcome.caveats));

@@ -29,7 +29,7 @@ pub struct ShedNotice {
     pub time: Timestamp,
     /// The node of the pod.
     pub node: Name,
-    /// `events` is the sum of the counts in `shed`. An older reader takes it for a loss that can concern any pod.
+    /// `events` is the sum of the counts in `shed`, with at most 1 for `untracked`. An older reader takes it for a loss that can concern any pod.
     pub lost: Loss,
     /// The pod and its counts since its previous notice.
     pub shed: Shedding,

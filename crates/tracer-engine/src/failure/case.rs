@@ -157,6 +157,9 @@ fn assumed_bytes(index: &Index, seen: &Sighting) -> ClientBytes {
     };
     let is_assumed = seen.is_adopted && seen.vantage == Vantage::Source && !may_lack_route;
     let service = is_assumed.then(|| find_likely_service(index, seen.server, seen.at).filter(has_own_name)).flatten();
+    // Clients also call a pod by its address alone, and the sidecar's own error may be the result.
+    let is_own_error = matches!(seen.sign, Sign::Answer(AnswerError::Response { head, .. }) if head.upstream_service_time != Some(true));
+    let service = service.filter(|own| !(own.is_headless() && is_own_error));
     let host = service.map_or(MaybeKnown::Unknown, |own| MaybeKnown::Known(Some(own.hostname.clone())));
     ClientBytes::Http { http2: false, host }
 }

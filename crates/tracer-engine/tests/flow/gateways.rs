@@ -387,3 +387,21 @@ fn a_configured_host_has_its_outage_beside_a_flood_of_other_hosts() {
     calls.extend(hosts.iter().map(|host| (1, &**host, "+")).chain([(2, "shop.example", "----")]));
     assert_eq!(judge_outsiders(cluster, &calls), "ssssssOO", "the first four are a scan of the idle gateway");
 }
+
+#[test]
+fn a_daemon_without_the_routes_claims_no_change_of_the_facts() {
+    use tracer_istio::mesh::facts::{Delta, OnDemandChange};
+    use tracer_istio::walk::outcome::{Call, CallSource, Caveat, Circumstances, ClientBytes};
+    for has_routes in [true, false] {
+        let mut index = tracer_istio::mesh::index::Index::new();
+        let kept = Delta::OnDemand(OnDemandChange::GatewayRoutesKept(has_routes));
+        for delta in cluster_with_routes("TCP").deltas().iter().chain([&kept]) {
+            index.apply(Ktime(1), delta);
+        }
+        let (from, to) = (CallSource::Pod(key(PLAIN)), endpoint(TO_GATEWAY));
+        let circumstances = Circumstances { through_gateways: true, ..Circumstances::default() };
+        let call = Call { from, to, sends: ClientBytes::Other, uid: None, request: None, circumstances };
+        let caveats = tracer_istio::explain::find_caveats(&index, &call, Reason::GatewayNotListening, Ktime(2));
+        assert_eq!(caveats.contains(&Caveat::ChangedFacts), has_routes, "{caveats:?}");
+    }
+}
