@@ -28,10 +28,22 @@ pub(crate) fn notice_text(result: LookupResult) -> Option<VerdictText> {
     let (explanation, remedy) = match result {
         LookupResult::Resolved => ("A name whose look-up has failed before has an address now.", "Nothing."),
         LookupResult::Unread => (
-            "The client has more DNS questions without an address than the probes read, so failed look-ups may be missing.",
-            "Look for the client's other failed look-ups; if it has none, a lower `ndots` or a dot at the end of its names shortens its searches.",
+            "The client has exceeded its limit of DNS questions, or a table that all pods of the node share was full, so failed look-ups may be missing.",
+            "Look for a pod with many look-ups on the client's node; a lower `ndots` or a dot at the end of its names shortens its searches.",
         ),
         _ => return None,
     };
     Some(VerdictText { explanation, remedy, fix_goal: FixGoal::Nothing })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unread_lookups_may_be_caused_by_another_pod() {
+        let text = notice_text(LookupResult::Unread).unwrap();
+        assert!(text.explanation.contains("all pods of the node"));
+        assert!(text.remedy.contains("on the client's node"));
+    }
 }

@@ -302,7 +302,9 @@ fn describe(LookupEvent { socket, lookup, count, .. }: &LookupEvent) -> String {
         LookupResult::OtherError => "an error",
         LookupResult::NoAnswer => "no answer",
         LookupResult::Resolved => "an address",
-        LookupResult::Unread => return format!("{count} DNS questions and answers were beyond the limits"),
+        LookupResult::Unread => {
+            return format!("{count} DNS questions and answers were beyond the limits of the client or of its node");
+        }
     };
     let server = match socket.remote.port {
         DNS_PROXY_PORT => "the pod's DNS proxy".to_owned(),

@@ -236,7 +236,7 @@ fn to_try(wire: &DnsTry) -> Option<NameTry> {
         key: NameKey { client: *client, hash: *name_hash },
         label: *label_hash,
         target_label: Some(*target_label).filter(|label| *label != 0),
-        is_of_target: false,
+        target_key: None,
         id: *id,
         result,
         asked: Ktime(if *asked_at == 0 { *answered_at } else { *asked_at }),

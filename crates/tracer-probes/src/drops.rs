@@ -1,6 +1,7 @@
 //! Exact counts of the TCP segments that the kernel dropped, and the kernel's reasons for dropping them.
 
 use std::collections::HashMap as StdHashMap;
+use std::collections::hash_map::Entry;
 use std::mem;
 use std::sync::Arc;
 
@@ -77,6 +78,15 @@ impl DropCounter {
         let totals = self.read_totals()?;
         let mut found = [0; drop_reason::SLOTS as usize];
         let mut pairs = StdHashMap::with_capacity(self.pairs.len());
+        let mut add_growth = |key: DropMapKey, count: u64| {
+            let previous = self.pairs.get(&key).copied().filter(|previous| *previous <= count).unwrap_or(0);
+            if count > previous {
+                let DropMapKey(DropKey { reason, padding: _, source, destination }) = key;
+                found[drop_reason::slot(reason) as usize] += count - previous;
+                let between = Some((parse_address(source), parse_address(destination)));
+                counts.push(DropCount { at, reason: names.name(reason), between, count: count - previous });
+            }
+        };
         // A flood of new pairs can restart the iteration again and again.
         let (mut entries, limit) = (self.maps.pairs.iter(), 4 * size_lru_map(DROP_PAIRS) as usize);
         for entry in entries.by_ref().take(limit) {
@@ -84,24 +94,14 @@ impl DropCounter {
             let Ok((key, count)) = entry else { continue };
             // If an entry is evicted while it is read, the kernel restarts the iteration at the first entry. So some
             // entries appear twice.
-            if pairs.contains_key(&key) {
-                continue;
-            }
-            let previous = self.pairs.get(&key).copied().filter(|previous| *previous <= count).unwrap_or(0);
-            pairs.insert(key, count);
-            if count > previous {
-                let DropMapKey(DropKey { reason, padding: _, source, destination }) = key;
-                found[drop_reason::slot(reason) as usize] += count - previous;
-                let between = Some((parse_address(source), parse_address(destination)));
-                counts.push(DropCount { at, reason: names.name(reason), between, count: count - previous });
+            if let Entry::Vacant(place) = pairs.entry(key) {
+                add_growth(key, *place.insert(count));
             }
         }
         if entries.next().is_some() {
-            // The pairs that were not reached must not count from 0 again.
-            for (key, count) in &self.pairs {
-                if !pairs.contains_key(key) && self.maps.pairs.get(key, 0).is_ok() {
-                    pairs.insert(*key, *count);
-                }
+            for (key, count) in read_unreached(&self.pairs, &pairs, |key| self.maps.pairs.get(key, 0).ok()) {
+                pairs.insert(key, count);
+                add_growth(key, count);
             }
         }
         self.pairs = pairs;
@@ -148,6 +148,16 @@ impl DropCounter {
         }
         Ok(totals)
     }
+}
+
+/// Returns the current counts of the known pairs that a cut-off iteration has not reached. Otherwise their new drops
+/// would count twice: first from the totals, and later with their addresses.
+fn read_unreached(
+    known: &StdHashMap<DropMapKey, u64>,
+    reached: &StdHashMap<DropMapKey, u64>,
+    read: impl Fn(&DropMapKey) -> Option<u64>,
+) -> Vec<(DropMapKey, u64)> {
+    known.keys().filter(|key| !reached.contains_key(*key)).filter_map(|key| Some((*key, read(key)?))).collect()
 }
 
 /// The names of the running kernel's drop reasons, by their numbers. The numbers differ between kernels (trap 4 in
@@ -249,6 +259,16 @@ fn strip_prefix(name: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unreached_pair_gets_its_current_count() {
+        let keys =
+            [1, 2, 3].map(|reason| DropMapKey(DropKey { reason, padding: 0, source: [0; 16], destination: [0; 16] }));
+        let [reached, growing, evicted] = keys;
+        let known = StdHashMap::from(keys.map(|key| (key, 5)));
+        let rest = read_unreached(&known, &StdHashMap::from([(reached, 6)]), |key| (*key != evicted).then_some(9));
+        assert_eq!(rest, [(growing, 9)]);
+    }
 
     #[test]
     fn trap_04_reason_names_come_from_the_running_kernel() {

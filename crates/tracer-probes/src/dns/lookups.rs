@@ -73,10 +73,11 @@ struct FailedName {
 impl LookupTracker {
     pub(super) fn add(&mut self, next: NameTry, table: &mut impl NameTable) {
         let client = self.client(next.key.client, next.ended);
-        let of_alias = client.follow_alias(&next);
+        client.note_alias(&next);
         if next.result == LookupResult::Resolved {
-            of_alias.iter().chain([&next]).for_each(|found| client.add_success(found, table));
+            client.list_alias_successes(&next).iter().chain([&next]).for_each(|found| client.add_success(found, table));
         } else {
+            let of_alias = client.shortcuts.find_alias(&next).map(|alias| next.to_alias(alias));
             client.add_miss(of_alias.filter(|_| !client.has_search_for(&next)).unwrap_or(next));
         }
     }
@@ -118,23 +119,38 @@ impl LookupTracker {
 
 impl ClientLookups {
     fn has_search_for(&self, next: &NameTry) -> bool {
-        self.searches.iter().any(|search| search.link(next, self.knows_domains).is_some())
+        self.searches.iter().any(|search| self.shortcuts.link(search, next, self.knows_domains).is_some())
     }
 
-    /// Returns the try under the name of its alias, if it asks for the target of a CNAME.
-    fn follow_alias(&mut self, next: &NameTry) -> Option<NameTry> {
+    /// Remembers the alias, if `next` asks for the target of a CNAME.
+    fn note_alias(&mut self, next: &NameTry) {
         if let Some(search) = self.searches.iter().find(|search| search.has_target(next))
             && !self.has_search_for(next)
         {
             self.shortcuts.add_alias(&search.current.last, next.key);
         }
-        self.shortcuts.to_alias(next)
+    }
+
+    /// Returns the success of a CNAME's target under the name of each alias. The probes report only one of several equal
+    /// successes, so it counts for all searches that wait for it, whatever their sockets.
+    fn list_alias_successes(&self, found: &NameTry) -> Vec<NameTry> {
+        let known = self.shortcuts.find_alias(found);
+        let waiting = self.searches.iter().filter(|search| {
+            search.current.last.target_key == Some(found.key) || known.is_some() && search.awaits_label_of(found)
+        });
+        let cached = known.filter(|alias| alias.socket.local == found.socket.local);
+        let aliases: BTreeMap<_, _> =
+            waiting.map(|search| &search.current.last).chain(cached).map(|alias| (alias.key.hash, alias)).collect();
+        aliases.into_values().map(|alias| found.to_alias(alias)).collect()
     }
 
     fn add_miss(&mut self, next: NameTry) {
         self.knows_domains |= is_in_cluster(&next.name);
         let knows_domains = self.knows_domains;
-        let links = self.searches.iter_mut().filter_map(|search| Some((search.link(&next, knows_domains)?, search)));
+        let links = self
+            .searches
+            .iter_mut()
+            .filter_map(|search| Some((self.shortcuts.link(search, &next, knows_domains)?, search)));
         // The id of a question is the surest link. `db.blog` in a domain also looks like `db` in a longer one.
         let rank = |(link, search): &(SearchLink, &mut NameSearch)| {
             let last = &search.current.last;
@@ -252,10 +268,11 @@ impl ClientLookups {
     /// Returns whether an eviction from the probes' maps may hide the success of a search.
     fn is_in_doubt(&self, search: &NameSearch, table: &impl NameTable) -> bool {
         let (last, deciding) = (&search.current.last, &search.deciding_step().last);
-        let mut labels = (!last.is_of_target).then_some(last.label).into_iter().chain(last.target_label);
+        let mut labels = last.target_key.is_none().then_some(last.label).into_iter().chain(last.target_label);
         let mut ipv6_names = self.ipv6_names.iter().filter(|(_, name)| is_expansion(name, search.name()));
         !search.is_final() && labels.any(|hash| table.has_lost_label(NameKey { hash, ..last.key }, last.ended))
-            || deciding.result == LookupResult::NoAnswer && table.may_have_lost_answer(deciding.key, deciding.asked)
+            || deciding.result == LookupResult::NoAnswer
+                && table.may_have_lost_answer(deciding.asked_key(), deciding.asked)
             || ipv6_names.any(|(key, _)| table.may_have_lost_answer(*key, search.first().first_asked))
     }
 
@@ -267,7 +284,7 @@ impl ClientLookups {
                 ipv4 == 0 && Ktime(ipv6) + OTHER_FAMILY >= began
             }
         };
-        let is_answered = || Ktime(table.state(deciding.key).answered_at) > deciding.asked;
+        let is_answered = || Ktime(table.state(deciding.asked_key()).answered_at) > deciding.asked;
         let is_harmless = |one: &NameTry| one.result == LookupResult::NoSuchName && table.is_harmless(one.key);
         deciding.result == LookupResult::NoAnswer && is_answered()
             || !search.is_final() && self.lost_success.is_some_and(|lost| lost >= began)

@@ -36,8 +36,8 @@ pub(super) struct NameTry {
     pub label: u64,
     /// The same of the target, if the answer has a CNAME and no address.
     pub target_label: Option<u64>,
-    /// Whether the resolver has asked for the target of this name's CNAME in its place.
-    pub is_of_target: bool,
+    /// The target of this name's CNAME, if the resolver has asked for it in place of the name.
+    pub target_key: Option<NameKey>,
     pub id: u16,
     pub result: LookupResult,
     pub asked: Ktime,
@@ -72,6 +72,18 @@ pub(super) enum SearchLink {
     Next,
 }
 
+impl NameTry {
+    /// Returns the name in the question, under which the probes note the answer.
+    pub(super) fn asked_key(&self) -> NameKey {
+        self.target_key.unwrap_or(self.key)
+    }
+
+    /// Converts a try of a CNAME's target to one of its alias.
+    pub(super) fn to_alias(&self, alias: &Self) -> Self {
+        Self { name: alias.name.clone(), key: alias.key, label: alias.label, target_key: Some(self.key), ..*self }
+    }
+}
+
 impl SearchStep {
     fn new(first: NameTry) -> Self {
         Self { first_asked: first.asked, last: first, tries: 1 }
@@ -83,7 +95,7 @@ impl SearchStep {
         let pause = next.asked.since(last.ended);
         match last.result {
             LookupResult::NoSuchName => false,
-            LookupResult::NoAddress if next.is_of_target && last.target_label.is_some() => true,
+            LookupResult::NoAddress if next.target_key.is_some() && last.target_label.is_some() => true,
             // The other family of the same look-up has an address.
             LookupResult::NoAddress => next.result == LookupResult::Resolved && next.is_ipv6 != last.is_ipv6,
             _ if next.id == last.id => true,
@@ -148,10 +160,22 @@ impl NameSearch {
     /// same socket.
     pub(super) fn has_target(&self, next: &NameTry) -> bool {
         let last = &self.current.last;
-        last.target_label == Some(next.label)
-            && last.socket.local == next.socket.local
-            && last.key != next.key
-            && (last.asked..=self.current.next_by()).contains(&next.asked)
+        let is_found = next.result == LookupResult::Resolved;
+        // The other family has its own CNAME, which can arrive first. Only the first success is reported.
+        let earliest = if is_found && next.is_ipv6 != last.is_ipv6 { last.asked } else { last.ended };
+        // The server that has both names would have sent this address with the CNAME.
+        let is_unrelated = is_found && is_in_cluster(&last.name) && is_in_cluster(&next.name);
+        self.awaits_label_of(next) && last.socket.local == next.socket.local && next.asked >= earliest && !is_unrelated
+    }
+
+    /// Returns whether this search has just got a CNAME whose target has the first label of `next`.
+    pub(super) fn awaits_label_of(&self, next: &NameTry) -> bool {
+        let last = &self.current.last;
+        last.target_label == Some(next.label) && last.key != next.key && self.can_go_on_at(next.asked)
+    }
+
+    pub(super) fn can_add_name(&self, name: &str) -> bool {
+        !self.is_complete() && self.earlier.len() + 1 < MAX_STEPS && self.names().all(|tried| tried != name)
     }
 
     /// Returns how `next` continues this search. `knows_domains` means that the client uses the kubelet's search path.
@@ -163,7 +187,7 @@ impl NameSearch {
         if next.name == current.last.name {
             return current.is_repeated_by(next).then_some(SearchLink::Repeat);
         }
-        if self.is_complete() || earlier.len() + 1 >= MAX_STEPS || self.names().any(|name| name == next.name) {
+        if !self.can_add_name(&next.name) {
             return None;
         }
         let (first, name) = (&*self.first().last.name, &*next.name);

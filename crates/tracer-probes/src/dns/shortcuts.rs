@@ -8,7 +8,7 @@ use std::time::Duration;
 use tracer_common::dns::NameKey;
 
 use super::name::is_in_cluster;
-use super::search::NameTry;
+use super::search::{NameSearch, NameTry, SearchLink};
 
 const MAX_DETOURS: usize = 128;
 const MAX_ALIASES: usize = 16;
@@ -57,16 +57,21 @@ impl SearchShortcuts {
         self.aliases.push_front((target, alias.clone()));
     }
 
-    /// Converts a try of a CNAME's target to one of its alias.
-    pub(super) fn to_alias(&self, next: &NameTry) -> Option<NameTry> {
-        let (_, NameTry { name, key, label, ended, .. }) =
-            self.aliases.iter().find(|(target, _)| *target == next.key)?;
-        (next.asked.since(*ended) < ALIAS_LIFETIME).then(|| NameTry {
-            name: name.clone(),
-            key: *key,
-            label: *label,
-            is_of_target: true,
-            ..*next
+    /// Returns the latest alias from which the resolver has come to this name.
+    pub(super) fn find_alias(&self, next: &NameTry) -> Option<&NameTry> {
+        let (_, alias) = self.aliases.iter().find(|(target, _)| *target == next.key)?;
+        (next.asked.since(alias.ended) < ALIAS_LIFETIME).then_some(alias)
+    }
+
+    /// Extends [`NameSearch::link`] to names that earlier searches have tried for the same stem.
+    pub(super) fn link(&self, search: &NameSearch, next: &NameTry, knows_domains: bool) -> Option<SearchLink> {
+        search.link(next, knows_domains).or_else(|| {
+            let last = &search.current.last;
+            let is_next = last.label == next.label
+                && search.can_go_on_at(next.asked)
+                && search.can_add_name(&next.name)
+                && self.find_stem(last)? == self.find_stem(next).unwrap_or(&next.name);
+            is_next.then_some(SearchLink::Next)
         })
     }
 }

@@ -43,6 +43,7 @@ struct Resolver {
     client: u64,
     millis: u64,
     id: u16,
+    port: u16,
     is_ipv6: bool,
     target_label: Option<u64>,
     /// The time of all questions. The probes keep that of the first, if a socket repeats a question.
@@ -81,12 +82,13 @@ impl Resolver {
         let ended = self.wait(u64::from(result != NoAnswer)).now();
         let (key, label) = (NameKey { client: self.client, hash: hash(name) }, hash(name.split('.').next().unwrap()));
         let (name, id, socket, is_ipv6) = (name.to_owned(), self.id, socket(), self.is_ipv6);
+        let socket = Socket { local: Endpoint::new([10, 0, 0, 1].into(), self.port), ..socket };
         let next = NameTry {
             name,
             key,
             label,
             target_label: self.target_label.take(),
-            is_of_target: false,
+            target_key: None,
             id,
             result,
             asked,
@@ -346,6 +348,67 @@ fn the_target_of_a_cname_counts_for_its_alias() {
         let own = [format!("1 nxdomain {target}")];
         assert_eq!(netty.fail(target).end(), own);
         assert_eq!(netty.wait(120_000).ask(target, NoSuchName).end(), own);
+    }
+}
+
+const PAY: &str = "pay.shop.svc.cluster.local";
+
+#[test]
+fn only_an_answer_for_the_target_excuses_its_silence() {
+    for (answered, expected) in [(PAY, vec![format!("1 no-answer {PAY}")]), ("api.example", vec![])] {
+        let mut netty = Resolver::default();
+        let answered_at = netty.ask_alias(PAY, "api").ask("api.example", NoAnswer).wait(3000).now().0;
+        netty.table.states.insert(hash(answered), NameState { answered_at, ..NameState::default() });
+        assert_eq!(netty.end(), expected);
+    }
+}
+
+#[test]
+fn another_name_with_the_label_of_the_target_hides_no_failure() {
+    let failed = [format!("1 no-address {PAY}")];
+    let mut netty = Resolver::default();
+    assert_eq!(netty.ask_alias(PAY, "api").ask("api.shop.svc.cluster.local", Resolved).end(), failed);
+    netty.first_asked = Some(netty.now());
+    assert_eq!(netty.ask_alias(PAY, "api").ask("api.other.example", Resolved).end(), failed);
+}
+
+#[test]
+fn the_other_family_can_follow_its_cname_first() {
+    let mut netty = Resolver::default();
+    netty.first_asked = Some(netty.now());
+    netty.ask_alias(PAY, "api").is_ipv6 = true;
+    assert_eq!(netty.ask("api.example", Resolved).end(), NONE);
+}
+
+#[test]
+fn a_cached_alias_recovers_only_by_its_own_socket() {
+    let mut netty = Resolver::default();
+    assert_eq!(netty.ask_alias(PAY, "api").ask("api.example", NoSuchName).end(), [format!("1 nxdomain {PAY}")]);
+    netty.port = 1;
+    assert_eq!(netty.ask("api.example", Resolved).end(), NONE);
+    netty.port = 0;
+    assert_eq!(netty.ask("api.example", Resolved).end(), [format!("1 resolved {PAY}")]);
+}
+
+#[test]
+fn one_success_ends_the_searches_of_all_its_aliases() {
+    let mut netty = Resolver::default();
+    netty.ask_alias(PAY, "api");
+    netty.first_asked = Some(netty.now());
+    netty.ask_alias("bill.shop.svc.cluster.local", "api").ask_alias("db.shop.svc.cluster.local", "gone");
+    assert_eq!(netty.ask("api.example", Resolved).end(), ["1 no-address db.shop.svc.cluster.local"]);
+}
+
+#[test]
+fn empty_answers_in_two_domains_belong_to_one_search() {
+    let name = "api.example";
+    for [one, other] in [["api.example.a", "api.example.b"], ["api.example.corp.a", "api.example.corp.b"]] {
+        let mut resolver = Resolver::default();
+        resolver.search(name);
+        for (result, expected) in [(Resolved, None), (Resolved, None), (NoSuchName, Some("1 nxdomain api.example"))] {
+            assert_eq!(resolver.ask(one, NoAddress).ask(other, NoAddress).ask(name, result).end(), expected.as_slice());
+        }
+        assert_eq!(resolver.ask(one, NoAddress).ask(one, NoAddress).end(), [format!("2 no-address {name} at {one}")]);
     }
 }
 
