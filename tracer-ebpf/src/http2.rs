@@ -25,8 +25,8 @@ pub const PREFACE_LENGTH: u32 = 24;
 pub const FRAME_HEADER: u32 = 9;
 /// HPACK's reference to `:status: 200`.
 const STATUS_OK: u8 = 0x88;
-/// The largest frame that every peer accepts. A longer message is split into such frames and a shorter one.
-const FULL_FRAME: u32 = 1 << 14;
+/// A message of gRPC begins with a flag and four bytes of length.
+const MESSAGE_PREFIX: u32 = 5;
 const ENHANCE_YOUR_CALM: u32 = 11;
 
 /// The recent streams, by a hash of their socket and number. An entry has a tag, the bits below, and
@@ -34,10 +34,9 @@ const ENHANCE_YOUR_CALM: u32 = 11;
 #[map]
 static STREAMS: Array<Slot> = Array::with_max_entries(STREAM_SLOTS, 0);
 const STREAM_SLOTS: u32 = 1 << 16;
-const TAG_SHIFT: u32 = 37;
-/// The response has had a DATA frame below `FULL_FRAME`, and a further one.
+const TAG_SHIFT: u32 = 36;
+/// The response has begun its first message.
 const MESSAGE: u64 = 1 << 35;
-const MORE_MESSAGES: u64 = MESSAGE << 1;
 /// The index of the epoch in which the request became complete.
 const EPOCH: u64 = 1 << 34;
 /// The request is complete.
@@ -51,6 +50,7 @@ const PROTECTED: u32 = 120_000;
 struct Slot {
     entry: u64,
     /// The key of the stream's socket in `live_sockets`: its cookie, or its address if the probes assigned the cookie.
+    /// Only a stream that waits needs it. With `MESSAGE`, this is the size of the first message minus all DATA so far.
     owner: u64,
 }
 
@@ -140,6 +140,24 @@ impl Stream {
             self.entry = self.tag | u64::from(now);
             self.write(self.entry);
         }
+    }
+
+    /// Counts a DATA frame of the response. `size` is that of the message, if one begins with this frame.
+    #[inline(always)]
+    fn note_data(&self, length: u32, size: u32) {
+        if self.is_known() && self.entry & BEGUN != 0 {
+            // SAFETY: an aligned word of a map.
+            let left = unsafe { &mut (*self.slot).owner };
+            let before = if self.entry & MESSAGE == 0 { u64::from(size) } else { *left };
+            *left = before.wrapping_sub(length.into());
+            self.write(self.entry | MESSAGE);
+        }
+    }
+
+    #[inline(always)]
+    fn has_one_message(&self) -> bool {
+        // SAFETY: an aligned word of a map.
+        self.entry & (ASKED | MESSAGE) == ASKED | MESSAGE && unsafe { (*self.slot).owner } == 0
     }
 
     #[inline(always)]
@@ -476,11 +494,11 @@ fn note_server_frame(payload: &mut Payload<'_>, frame: Frame, start: u32) -> Opt
     let Frame { length, kind, flags, stream } = frame;
     let ends = kind == RST_STREAM || kind <= HEADERS && flags & END_STREAM != 0;
     if !ends && !matches!(kind, HEADERS | CONTINUATION | PUSH_PROMISE | GOAWAY) {
-        if kind == DATA
-            && (1..FULL_FRAME).contains(&length)
-            && let Some(stream) = Stream::find(payload, stream).filter(Stream::is_known)
-        {
-            stream.write(stream.entry | MESSAGE | (stream.entry & MESSAGE) << 1);
+        if kind == DATA && length != 0 {
+            let size = payload
+                .read(start + 1, 4)
+                .map_or(0, |[word, _]| u32::from_be(word as u32).wrapping_add(MESSAGE_PREFIX));
+            Stream::find(payload, stream)?.note_data(length, size);
         }
         return None;
     }
@@ -515,7 +533,7 @@ fn note_answer(payload: &mut Payload<'_>, body: &mut AnswerBody, ends: bool) {
     body.waited = stream.age(payload.now);
     if stream.is_known() && stream.entry & BEGUN != 0 {
         body.state |= answer_state::BEGUN;
-        if stream.entry & (MESSAGE | MORE_MESSAGES) == MESSAGE {
+        if stream.has_one_message() {
             body.state |= answer_state::ONE_MESSAGE;
         }
     }

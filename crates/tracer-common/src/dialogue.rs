@@ -138,7 +138,7 @@ pub mod answer_state {
     pub const ENDED: u8 = 4;
     /// The server has sent GOAWAY.
     pub const DRAINING: u8 = 8;
-    /// The stream has had exactly one DATA frame of less than the full size, as the answer to a unary call has.
+    /// The request was complete before the response, whose DATA was exactly one message of gRPC, as in a unary call.
     pub const ONE_MESSAGE: u8 = 16;
     /// The frames for which the serial last skipped a number were repeated, and had no header block.
     pub const NOTHING_MISSED: u8 = 32;

@@ -57,8 +57,8 @@ pub(super) enum ClueKind {
     },
     /// A gateway answered 504 in plaintext.
     GatewayTimedOut,
-    /// A client on this node got an answer of the form [`ReplyForm::Forwarded`].
-    ProxyReplied,
+    /// A client on this node got an answer of this form, whose status is unknown.
+    UnreadReply(ReplyForm),
     /// A client on this node saw a failure. `is_ejection` is set for `no healthy upstream`.
     Failed {
         is_ejection: bool,
@@ -109,6 +109,8 @@ pub(super) struct ClueTable {
     pub conntrack: Option<ConntrackFull>,
 }
 
+/// How often a proxy tries to connect for one request, by default.
+pub(super) const ATTEMPTS: u8 = 3;
 /// The longest time that one clue covers.
 const SPAN: Duration = Duration::from_secs(1);
 const MAX_CLUES_PER_POD: usize = 192;
@@ -177,7 +179,6 @@ impl ClueTable {
     /// Notes a failed connect of a sidecar to its application. Returns whether it looks like a retry: Istio repeats such
     /// a connect twice, from the same thread and within 75 ms.
     pub(super) fn is_local_retry(&mut self, SocketEvent { at, socket, .. }: &SocketEvent) -> bool {
-        const ATTEMPTS: u8 = 3;
         const BACKOFF: Duration = Duration::from_millis(100);
         let key = (socket.remote, socket.owner.tid);
         let earlier =
@@ -195,8 +196,11 @@ impl ClueTable {
         );
         let failed =
             (seen.vantage != Vantage::Local && !seen.is_doubtful()).then_some(ClueKind::Failed { is_ejection });
-        let is_reply = seen.sign == Sign::Answer(AnswerError::UnreadReply(ReplyForm::Forwarded));
-        for kind in failed.into_iter().chain(is_reply.then_some(ClueKind::ProxyReplied)) {
+        let reply = match seen.sign {
+            Sign::Answer(AnswerError::UnreadReply(form)) => Some(ClueKind::UnreadReply(form)),
+            _ => None,
+        };
+        for kind in failed.into_iter().chain(reply) {
             let (leg, peer) = (LegKind::App, seen.server);
             self.add(
                 seen.own_ip(),
@@ -378,8 +382,9 @@ impl ClueTable {
             return;
         }
         if clues.len() >= max_clues {
-            // Healthy closes are the most frequent clues, and go first.
-            let is_dull = |clue: &Clue| matches!(clue.kind, ClueKind::Ended { is_open: false, .. });
+            // Healthy closes and unread replies are the most frequent clues, and go first.
+            let is_dull =
+                |clue: &Clue| matches!(clue.kind, ClueKind::Ended { is_open: false, .. } | ClueKind::UnreadReply(_));
             clues.remove(clues.iter().take(max_clues / 2).position(is_dull).unwrap_or(0));
         }
         clues.push_back(clue);

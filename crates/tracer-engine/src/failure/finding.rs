@@ -125,7 +125,7 @@ impl Finding {
             ClueKind::AppAnswered { status, .. } => {
                 (EvidenceKind::Answer, format!("{peer}: the application answered {status}"))
             }
-            ClueKind::Failed { .. } | ClueKind::GatewayTimedOut | ClueKind::ProxyReplied => {
+            ClueKind::Failed { .. } | ClueKind::GatewayTimedOut | ClueKind::UnreadReply(_) => {
                 (EvidenceKind::Answer, format!("{peer}: a request failed"))
             }
         };

@@ -14,7 +14,7 @@ use crate::record::{
     EvidenceKind, EvidenceLine, Failure, FlowId, FlowOutcome, FlowRecord, LegKind, LegRecord, PodIdentity, Reporter,
     ResetBy, SeenFrom, Simulation, Traffic, VerdictScope,
 };
-use crate::socket::{AnswerError, Protocol, Unfinished};
+use crate::socket::{AnswerError, Protocol, ReplyForm, Unfinished};
 use tracer_istio::gap::GapKind;
 use tracer_istio::limits;
 use tracer_istio::mesh::index::AddressOwner;
@@ -125,8 +125,17 @@ fn unreported_share(case: &Case<'_>, flows: &FlowTable, finding: &Finding) -> Op
     // A route can lead here from any address.
     let is_of_client = |pod| is_retried_here && near.iter().any(|client| client.address.ip == pod);
     let nearby = known.clues.between(seen.at.before(SLACK), case.until + SLACK);
+    // These failed connects make failures of the unread replies that the server's proxy can have written.
+    let explains_replies = finding.response_flag == Some("UF") && super::unread_reply::has_used_local_attempts(case);
     let reported = nearby.filter(|(pod, clue)| {
-        matches!(clue.kind, ClueKind::Failed { .. }) && (leads_here(clue.peer) || is_of_client(*pod))
+        let has_failed = match clue.kind {
+            ClueKind::UnreadReply(ReplyForm::MaybeForwarded) => explains_replies,
+            ClueKind::UnreadReply(ReplyForm::Own) => {
+                explains_replies && !known.pod_with(*pod, seen.at).is_some_and(|pod| has_sidecar(pod))
+            }
+            kind => matches!(kind, ClueKind::Failed { .. }),
+        };
+        has_failed && (leads_here(clue.peer) || is_of_client(*pod))
     });
     let count = seen.count.saturating_sub(reported.map(|(_, clue)| clue.count).sum());
     let mut pods = near.iter().map(|client| client.address.ip).chain([seen.server.ip]);

@@ -71,11 +71,13 @@ fn host_header(headers: &[Header<'_>], is_complete: bool) -> Option<Name> {
 /// Cleans a `Host` or an `:authority`. Some clients put a whole URL there, so its password, path and query are cut off
 /// before any copy is made. Their delimiters stay, because a proxy finds no route for such a host.
 pub(super) fn read_host(value: &[u8]) -> Name {
-    let host = &value[value.iter().rposition(|byte| *byte == b'@').unwrap_or(0)..];
     let scheme =
-        ["http://", "https://"].into_iter().find(|scheme| host.starts_with(scheme.as_bytes())).map_or(0, str::len);
-    let end = (scheme..host.len()).find(|at| b"/?#".contains(&host[*at])).map_or(host.len(), |at| at + 1);
-    tracer_text::host(&String::from_utf8_lossy(&host[..end]))
+        ["http://", "https://"].into_iter().find(|scheme| value.starts_with(scheme.as_bytes())).map_or(0, str::len);
+    let end = (scheme..value.len()).find(|at| b"/?#".contains(&value[*at])).map_or(value.len(), |at| at + 1);
+    let start = value.iter().rposition(|byte| *byte == b'@').unwrap_or(0);
+    // An `@` after a delimiter ends a password or is part of a query, so either side can be a secret.
+    let host = if start < end || value.is_empty() { &value[start..end] } else { b"@/" };
+    tracer_text::host(&String::from_utf8_lossy(host))
 }
 
 /// Parses the final response. If the bytes contain only interim responses (1xx), returns the last of them.
@@ -137,9 +139,16 @@ pub(super) fn is_envoy(server: &[u8]) -> bool {
 mod tests {
     #[test]
     fn keeps_only_the_host_of_a_url() {
-        for (value, kept) in
-            [("web:80", "web:80"), ("http://web/a?b", "http://web/"), ("a:b/c@web?d", "hidden@web?"), ("web#a", "web#")]
-        {
+        for (value, kept) in [
+            ("web:80", "web:80"),
+            ("http://web/a?b", "http://web/"),
+            ("a:b/c@web?d", "hidden@/"),
+            ("web/cb?mail=a@b.c&token=SECRET", "hidden@/"),
+            ("web/@SECRET", "hidden@/"),
+            ("http://a:b@web?d", "hidden@web?"),
+            ("", ""),
+            ("web#a", "web#"),
+        ] {
             assert_eq!(&*super::read_host(value.as_bytes()), kept);
         }
     }

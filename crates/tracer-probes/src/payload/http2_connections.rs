@@ -7,7 +7,7 @@ use tracer_common::dialogue::answer_state::{BEGUN, DRAINING, ENDED, NOTHING_MISS
 use tracer_common::dialogue::frame::{
     CONTINUATION, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PUSH_PROMISE, REFUSAL, REST, RST_STREAM,
 };
-use tracer_engine::socket::{Answer, AnswerError, Socket, SocketChange};
+use tracer_engine::socket::{Answer, AnswerError, Millis, Socket, SocketChange};
 use tracer_istio::net::{Cookie, Ktime, NetNs};
 use zeroize::Zeroizing;
 
@@ -20,6 +20,8 @@ const BUDGET: usize = 16 << 20;
 const MAX_BLOCK: usize = 64 << 10;
 /// How often a connection reports that it has statuses that cannot be read.
 const GAP_INTERVAL: Duration = Duration::from_secs(20);
+/// A longer call with one message may be a watch that has failed after its first result.
+const MAX_UNARY: Millis = Millis(5000);
 const REFUSED_STREAM: u32 = 7;
 
 /// A piece of a server's frame, with the fields of `tracer_common::dialogue::AnswerBody`.
@@ -48,6 +50,7 @@ pub struct Http2Connections {
     connections: HashMap<Cookie, Connection>,
     used_by_netns: HashMap<NetNs, usize>,
     used: usize,
+    swept: Option<Ktime>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -57,6 +60,7 @@ struct Connection {
     table: DynamicTable,
     partial: Option<Box<PartialFrames>>,
     gap_reported: Option<Ktime>,
+    last_read: Option<Ktime>,
 }
 
 /// A frame that is not complete, or a header block that goes on in a CONTINUATION frame.
@@ -83,8 +87,10 @@ impl Http2Connections {
             return Some(SocketChange::Answered(Answer { error: Some(AnswerError::TooLarge), ..piece.start.answer }));
         }
         let netns = socket.owner.netns;
-        let own = self.used_by_netns.get(&netns).copied().unwrap_or(0);
-        let has_room = own + self.used < BUDGET;
+        if !self.has_room(netns) {
+            self.remove_idle(at);
+        }
+        let has_room = self.has_room(netns);
         let mut unkept = Connection { netns, next_serial: piece.serial, ..Connection::default() };
         let (connection, before) = match self.connections.get_mut(&socket.cookie) {
             Some(connection) => {
@@ -94,6 +100,7 @@ impl Http2Connections {
             None if has_room => (self.connections.entry(socket.cookie).or_insert(unkept), 0),
             None => (&mut unkept, size_of::<Connection>()),
         };
+        connection.last_read = Some(at);
         let mut reading = connection.read(piece);
         if !has_room && connection.size() > before {
             let has_lost_block = connection.partial.take().is_some();
@@ -118,6 +125,22 @@ impl Http2Connections {
             && let Some(connection) = self.connections.remove(&cookie)
         {
             self.account(connection.netns, connection.size(), 0);
+        }
+    }
+
+    fn has_room(&self, netns: NetNs) -> bool {
+        self.used_by_netns.get(&netns).copied().unwrap_or(0) + self.used < BUDGET
+    }
+
+    /// Removes the connections whose close may have been lost. One that is still open then has an unknown table.
+    fn remove_idle(&mut self, now: Ktime) {
+        let is_past = |at: Option<Ktime>, age: Duration| at.is_none_or(|at| now.since(at) >= age);
+        if is_past(self.swept, Duration::from_mins(1)) {
+            self.swept = Some(now);
+            let idle = self.connections.iter().filter(|(_, own)| is_past(own.last_read, Duration::from_hours(1)));
+            for cookie in idle.map(|(cookie, _)| *cookie).collect::<Vec<_>>() {
+                self.close(cookie);
+            }
         }
     }
 
@@ -222,7 +245,7 @@ impl Connection {
             if is_last { head.grpc_status.is_none() } else { head.status.is_none() && first.state & BEGUN == 0 };
         if error.is_some() || !head.has_unknown || !lacks_status {
             first.reading(error)
-        } else if is_last && self.table.shows_success(&head, first.state & ONE_MESSAGE != 0) {
+        } else if is_last && self.table.shows_success(&head, first.looks_unary()) {
             Reading::Nothing
         } else if is_last && let Some(form) = self.table.find_reply_form(&head) {
             first.reading(Some(AnswerError::UnreadReply(form)))
@@ -244,6 +267,10 @@ fn append<'b>(buffer: &'b mut Zeroizing<Vec<u8>>, bytes: &[u8]) -> &'b [u8] {
 }
 
 impl FrameStart {
+    fn looks_unary(&self) -> bool {
+        self.state & ONE_MESSAGE != 0 && self.answer.waited.is_some_and(|waited| waited <= MAX_UNARY)
+    }
+
     fn frame<'a>(&self, payload: &'a [u8]) -> Frame<'a> {
         Frame { kind: self.kind, flags: self.flags, stream: self.stream, length: payload.len(), payload }
     }
@@ -345,6 +372,17 @@ mod tests {
         assert_eq!(error_of(all.read(Ktime(0), &other, trailers(1, b"\xbe")).as_ref()), FAILED);
         (0..2000).chain([5000]).for_each(|cookie| all.close(Cookie(cookie)));
         assert_eq!((all.used, all.used_by_netns.len()), (0, 0));
+    }
+
+    #[test]
+    fn connections_whose_close_was_lost_give_up_their_room() {
+        let (mut all, bytes) = (Http2Connections::default(), vec![0; 30_000]);
+        for cookie in 0..2000 {
+            all.read(Ktime(0), &socket(1, cookie), FramePiece { frame_left: 60_000, ..trailers(0, &bytes) });
+        }
+        all.read(Ktime(0) + Duration::from_mins(30), &socket(2, 5000), trailers(0, INTERNAL));
+        all.read(Ktime(0) + Duration::from_hours(1), &socket(1, 5001), trailers(0, INTERNAL));
+        assert_eq!((all.connections.len(), all.used_by_netns.len()), (2, 2));
     }
 
     /// Returns the error of the last block, or `Err` for a gap. A block with the status 200 is a whole answer.

@@ -33,7 +33,7 @@ fn encode_block(fields: &[(&str, &[u8])], is_huffman: bool) -> Vec<u8> {
 
 /// Returns the request and the answer of each connection. Each connection has a failure.
 fn list_exchanges() -> Vec<[Vec<u8>; 2]> {
-    let starts: [&[u8]; 8] = [
+    let starts: [&[u8]; 9] = [
         b"POST /$path?key=$query#$fragment HTTP/1.1\r\nhost: web",
         b"POST http://$user:$password@web/$path HTTP/1.1\r\nhost: web",
         b"POST http://ann:$before/$after@web/ HTTP/1.1\r\nhost: web",
@@ -41,6 +41,7 @@ fn list_exchanges() -> Vec<[Vec<u8>; 2]> {
         b"POST / HTTP/1.1\r\nhost: $user:$host@web\r\nhost: ann:$second@web",
         b"POST / HTTP/1.1\r\nhost: ann:$latin\xe4@web",
         b"POST / HTTP/1.1\r\nhost: web/$hostpath?key=$hostquery",
+        b"POST / HTTP/1.1\r\nhost: web/cb?mail=$mail@b.c&token=$behind",
         b"CONNECT ann:$connect@web:443 HTTP/1.1\r\nhost: web",
     ];
     let rest =
@@ -48,7 +49,11 @@ fn list_exchanges() -> Vec<[Vec<u8>; 2]> {
     let answer =
         b"HTTP/1.1 503 $reason\r\nset-cookie: $setcookie\r\nlocation: /$location\r\nserver: $server\r\n\r\n$answer";
     let mut all = starts.map(|start| [plant(&[start, rest].concat()), plant(answer)]).to_vec();
-    for (is_huffman, authority) in [(false, &b"ann:$authority\xe4@web"[..]), (true, b"$user:$authority@web")] {
+    for (is_huffman, authority) in [
+        (false, &b"ann:$authority\xe4@web"[..]),
+        (true, b"$user:$authority@web"),
+        (true, b"web/cb?mail=$mail@b.c&token=$behind"),
+    ] {
         let block = |fields: &[(&str, &[u8])]| encode_block(fields, is_huffman);
         let head = block(&[
             (":path", b"/$path?$query"),

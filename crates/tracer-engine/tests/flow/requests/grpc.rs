@@ -1,12 +1,13 @@
 //! The statuses of gRPC that an application sends, and those that cannot be read.
 
-use super::{CLIENT, SECOND, SERVER, Scene, candidates, count};
-use crate::lab::Cluster;
-use crate::wire::payloads;
+use super::{CLIENT, PLAIN, PLAIN_SERVER, SECOND, SERVER, Scene, candidates, count};
+use crate::lab::{Cluster, endpoint, key};
+use crate::wire::{Connection, Sender, payloads};
+use tracer_engine::Input;
 use tracer_engine::record::FlowRecord;
-use tracer_engine::socket::{Answer, AnswerError, Direction, Millis, Payload, ReplyForm, SocketChange};
+use tracer_engine::socket::{Answer, AnswerError, ConnectError, Direction, Millis, Payload, ReplyForm, SocketChange};
 use tracer_istio::gap::GapKind;
-use tracer_istio::mesh::facts::{Attribute, AttributeMatch, AuthorizationRule, Fact};
+use tracer_istio::mesh::facts::{Attribute, AttributeMatch, AuthorizationRule, Delta, Fact, Kind};
 use tracer_istio::verdict::{Reason, Symptom};
 
 #[test]
@@ -48,7 +49,7 @@ fn judge_replies(forms: &[ReplyForm], paths: Option<&[&str]>, pods: &[&str]) -> 
         event.socket.cookie == app.client.cookie || event.socket.cookie == app.server.expect("a sidecar").cookie
     });
     for event in &mut scene.lab.wire.events {
-        event.change = SocketChange::Found;
+        event.change = SocketChange::Found(None);
     }
     if let (Some(paths), Fact::AuthorizationPolicy(mut policy)) =
         (paths, Cluster::default().authorization("shop/some").facts.remove(0))
@@ -61,9 +62,7 @@ fn judge_replies(forms: &[ReplyForm], paths: Option<&[&str]>, pods: &[&str]) -> 
         scene.lab.cluster.facts.push(Fact::AuthorizationPolicy(policy));
     }
     for form in forms {
-        let (error, waited) = (Some(AnswerError::UnreadReply(*form)), Some(Millis(1)));
-        let answer = Answer { direction: Direction::Received, error, waited, open_requests: 1, is_first: false };
-        scene.emit(app.client, SocketChange::Answered(answer));
+        reply(&mut scene, &app, *form);
         scene.lab.wire.advance(2 * SECOND);
     }
     scene.failures(pods)
@@ -91,5 +90,88 @@ fn unread_replies_count_if_the_facts_or_their_form_show_a_proxy() {
                 (paths.map(|_| Reason::AuthorizationDenied), vec![])
             );
         }
+    }
+}
+
+fn reply(scene: &mut Scene, app: &Connection, form: ReplyForm) {
+    let (error, waited) = (Some(AnswerError::UnreadReply(form)), Some(Millis(1)));
+    let answer = Answer { direction: Direction::Received, error, waited, open_requests: 1, is_first: false };
+    scene.emit(app.client, SocketChange::Answered(answer));
+}
+
+fn is_gap(record: &FlowRecord) -> bool {
+    record.failure.as_ref().is_some_and(|failure| failure.gap == Some(GapKind::GrpcStatus))
+}
+
+fn call_plain_server(scene: &mut Scene) -> Connection {
+    let mut app = scene.lab.connect_captured(CLIENT, "10.244.1.31:80");
+    scene.lab.wire.send(&mut app, Sender::Client, &payloads::http("old"));
+    scene.lab.wire.send(&mut app, Sender::Server, &payloads::app_response(200));
+    scene.lab.wire.advance(5 * SECOND);
+    app
+}
+
+fn fail_upstream(scene: &mut Scene, to: &str) {
+    let attempt = scene.lab.wire.connect(scene.lab.proxy_process(CLIENT, 0), endpoint(to));
+    scene.lab.wire.fail(&attempt, ConnectError::Refused);
+}
+
+#[test]
+fn a_forwarded_form_needs_a_second_envoy_that_adds_its_time() {
+    for (has_sidecar, hides) in [(true, false), (true, true), (false, false)] {
+        let mut scene = Scene::new();
+        for fact in &mut scene.lab.cluster.facts {
+            if let Fact::Pod(pod) = fact
+                && pod.key == key(SERVER)
+            {
+                let mut template = (*pod.template).clone();
+                template.proxy.hides_service_time = Some(hides);
+                pod.template = template.into();
+            }
+        }
+        let app = if has_sidecar { scene.kept_alive_call().0 } else { call_plain_server(&mut scene) };
+        reply(&mut scene, &app, ReplyForm::Forwarded);
+        assert_eq!(is_gap(&scene.only_failure(&[CLIENT])), hides || !has_sidecar);
+    }
+}
+
+#[test]
+fn a_connect_that_was_retried_explains_no_unread_reply() {
+    for attempts in [1, 3] {
+        let mut scene = Scene::new();
+        let (app, _) = scene.kept_alive_call();
+        (0..attempts).for_each(|_| fail_upstream(&mut scene, "10.244.1.20:8080"));
+        reply(&mut scene, &app, ReplyForm::Own);
+        assert_eq!(is_gap(&scene.only_failure(&[CLIENT])), attempts == 1);
+    }
+}
+
+#[test]
+fn one_connect_to_a_deleted_pod_explains_an_unread_reply() {
+    let mut scene = Scene::new();
+    let app = call_plain_server(&mut scene);
+    let at = scene.lab.wire.now;
+    scene.changes.push((at, Input::Facts { at, delta: Delta::Remove(Kind::Pod, key(PLAIN_SERVER)) }));
+    scene.lab.wire.advance(60 * SECOND);
+    fail_upstream(&mut scene, "10.244.1.31:80");
+    reply(&mut scene, &app, ReplyForm::Own);
+    assert_eq!(scene.only_failure(&[CLIENT]).verdict.reason, Some(Reason::StalePodIp));
+}
+
+#[test]
+fn the_refusal_behind_an_unread_reply_counts_for_no_remote_client() {
+    for (form, expected) in [(ReplyForm::MaybeForwarded, "10.244.1.10"), (ReplyForm::Own, "10.244.1.30")] {
+        let mut scene = Scene::new();
+        let (app, _) = scene.kept_alive_call();
+        let mut remote = scene.lab.connect(PLAIN, "10.244.1.20:8080");
+        scene.lab.accept_at(&mut remote, SERVER);
+        scene.lab.wire.send(&mut remote, Sender::Client, &payloads::http("web"));
+        scene.lab.wire.send(&mut remote, Sender::Server, &payloads::app_response(200));
+        scene.lab.wire.advance(30 * SECOND);
+        (0..3).for_each(|_| scene.lab.refuse_local(SERVER, 8080));
+        reply(&mut scene, &app, form);
+        let records = scene.failures(&[CLIENT, SERVER]);
+        let clients: Vec<_> = records.iter().filter(|own| !is_gap(own)).map(|own| own.client.ip.to_string()).collect();
+        assert_eq!(clients, [expected], "{form:?}");
     }
 }

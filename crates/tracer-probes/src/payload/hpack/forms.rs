@@ -12,6 +12,8 @@ use crate::payload::unnamed_status::{Unnamed, UnnamedValue};
 pub(super) struct KnownForms {
     /// A hash of the unknown entries in the trailers of a success.
     success: Option<u64>,
+    /// Whether a later answer has shown that `success` may be an error.
+    is_contradicted: bool,
     /// The two entries after the date in the last reply that looked forwarded.
     last_tail: Option<[i64; 2]>,
     /// The entry that has stayed the same before a changing service time.
@@ -34,31 +36,41 @@ impl Field {
 
 impl DynamicTable {
     /// Returns whether these trailers are those of a success. A unary call that fails has no message, so the first trailers
-    /// after exactly one message show which entries mean success.
-    pub(in crate::payload) fn shows_success(&mut self, head: &Head, has_one_message: bool) -> bool {
+    /// of a call that looks unary show which entries mean success, until another call contradicts them.
+    pub(in crate::payload) fn shows_success(&mut self, head: &Head, looks_unary: bool) -> bool {
         let values = || head.fields.iter().filter_map(|(field, _)| field.unnamed_value());
         let unseen = || head.fields.iter().filter(|(field, _)| field.is_unseen());
+        let mut hasher = DefaultHasher::new();
+        unseen().for_each(|(_, serial)| serial.hash(&mut hasher));
+        let hash = hasher.finish();
+        self.forms.is_contradicted |= head.grpc_message.is_some() && self.forms.success == Some(hash);
+        let has_text = values().any(|value| matches!(value, UnnamedValue::Text(_)));
         // Beside an old status and an old message, a new text is a trailer of the application.
         let may_have_text =
             unseen().count() < 2 && !head.fields.iter().any(|own| matches!(own.0, Field::GrpcMessage { .. }));
         let has_error = head.grpc_message.is_some()
             || head.is_size_limit
             || values().any(|value| matches!(value, UnnamedValue::Code(1..)))
-            || may_have_text && values().any(|value| matches!(value, UnnamedValue::Text(_)));
+            || may_have_text && has_text;
         if has_error || head.is_partial || head.status.is_some() || self.awaits_anchor() {
             return false;
         }
-        if has_one_message && values().any(|value| value == UnnamedValue::Code(0)) {
+        let (is_example, zero) = (looks_unary && !has_text, UnnamedValue::Code(0));
+        // An unknown entry before the number can be the true status.
+        if is_example && values().take_while(|value| *value != UnnamedValue::Unseen).any(|value| value == zero) {
             return true;
         }
         // An encoder refers to the success that it has added last.
-        if unseen().next().is_none() || self.entries.contains(&Field::GrpcStatus(Some(0))) {
+        let lacks_newer_success = self.entries.contains(&Field::GrpcStatus(Some(0)))
+            || self.entries.contains(&Field::Unknown(Unnamed { value: zero, is_of_trailers: true }))
+                && values().all(|value| value != zero);
+        if unseen().next().is_none() || lacks_newer_success {
             return false;
         }
-        let mut hasher = DefaultHasher::new();
-        unseen().for_each(|(_, serial)| serial.hash(&mut hasher));
-        self.forms.success = self.forms.success.or(has_one_message.then(|| hasher.finish()));
-        self.forms.success == Some(hasher.finish())
+        if is_example {
+            self.forms.is_contradicted |= *self.forms.success.get_or_insert(hash) != hash;
+        }
+        self.forms.success == Some(hash) && !self.forms.is_contradicted
     }
 
     /// Returns the form of an answer that is only a head, if it is that of Envoy's own reply: the content type, the status,

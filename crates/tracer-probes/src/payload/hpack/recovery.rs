@@ -23,7 +23,7 @@ pub(super) enum TypePlace {
 #[derive(Clone, Debug)]
 pub(super) struct FormerTable {
     pub entries: VecDeque<Field>,
-    /// The position of the content type, if there is exactly one.
+    /// The position of the newest content type, unless a reference to an older one could pass for a shift.
     anchor: Option<usize>,
     is_of_last_miss: bool,
 }
@@ -33,7 +33,7 @@ impl DynamicTable {
     pub(in crate::payload) fn note_miss(&mut self) {
         let entries = std::mem::take(&mut self.entries);
         let mut types = (0..entries.len()).filter(|at| entries[*at] == Field::ContentType);
-        let anchor = types.next().filter(|_| types.next().is_none());
+        let anchor = types.next().filter(|newest| types.next().is_none_or(|older| older - newest > MAX_SHIFT));
         let former = match self.former.take().filter(|former| former.anchor.is_some()) {
             Some(former) => FormerTable { is_of_last_miss: false, ..*former },
             None => FormerTable { entries, anchor, is_of_last_miss: true },
@@ -64,7 +64,12 @@ impl DynamicTable {
     pub(super) fn align(&mut self, block: &[u8], kind: BlockKind) {
         let Some(&TypePlace::At(place)) = self.type_places.get(kind as usize) else { return };
         let Some(former) = self.former.take_if(|former| former.anchor.is_some()) else { return };
-        let fields = self.clone().read_fields(block, kind).fields;
+        let Head { fields, status, .. } = self.clone().read_fields(block, kind);
+        // Trailers whose head was missed have no content type.
+        if status.is_none() {
+            self.former = Some(former);
+            return;
+        }
         let serial = fields.get(usize::from(place)).and_then(|(_, serial)| *serial);
         let shift = serial.and_then(|serial| usize::try_from(-serial).ok()?.checked_sub(former.anchor?));
         let Some(shift) = shift.filter(|shift| *shift <= MAX_SHIFT) else { return };

@@ -30,6 +30,7 @@ fn check(start: &[Block], rows: &[(&str, &[Block], &str)]) {
         for (serial, &(flags, state, bytes)) in (0..).zip(start.iter().chain(*blocks)).filter(|own| *own.1 != MISSED) {
             let mut piece = trailers(serial, bytes);
             (piece.start.flags, piece.start.state) = (flags, state);
+            piece.start.answer.waited = Some(Millis(1));
             last = connection.read(piece);
         }
         let found = match last {
@@ -88,6 +89,13 @@ fn one_message_shows_the_trailers_of_a_success() {
             ("an unnamed text", &[unary(b"\xc5\x7e\x07db down")], "gap"),
             ("a new number", &[unary(b"\x7e\x0213\xca")], "gap"),
             ("a known success", &[unary(b"\x40\x0bgrpc-status\x010"), success], "gap"),
+            ("a text between old entries", &[unary(b"\xc5\x7e\x07db down\xc4")], "gap"),
+            ("a zero behind an error", &[success, unary(b"\xc5\xc4\x7e\x010")], "gap"),
+            ("a zero behind a success", &[success, unary(b"\xca\xc9\x7e\x010")], "success"),
+            ("an unnamed success", &[unary(b"\x7e\x010"), unary(b"\xc5\xc4")], "gap"),
+            ("an error came first", &[unary(b"\xc5\xc4"), success, unary(b"\xc5\xc4")], "gap"),
+            ("a later text", &[unary(b"\xbe"), stream(b"\xbe\x00\x0cgrpc-message\x02no"), unary(b"\xbe")], "gap"),
+            ("after a failed stream", &[success, stream(b"\xc5\xc4"), success], "success"),
             ("a broken block", &[unary(b"\xca\x80")], "gap"),
         ],
     );
@@ -101,6 +109,9 @@ fn the_content_type_shows_how_far_missed_blocks_have_moved_the_table() {
         whole(b"\x88\xc0\x40\x0bgrpc-status\x015"),
         whole(b"\x88\xc1\x40\x0bgrpc-status\x0214"),
     ];
+    let second_type = whole(b"\x88\x5f\x10application/grpc\x40\x0bgrpc-status\x0214");
+    let after_second_type = [second_type, MISSED, whole(b"\x88\xc0\xbf")];
+    let after_eviction = [&[stream(b"\x40\x01a\x00"); 60][..], &after_second_type].concat();
     let filled = (END_HEADERS | END_STREAM, BEGUN | NOTHING_MISSED, &b"\xbf"[..]);
     check(
         &start,
@@ -112,10 +123,23 @@ fn the_content_type_shows_how_far_missed_blocks_have_moved_the_table() {
             ("two misses", &[MISSED, unary(b"\x40\x01a\x00"), MISSED, whole(b"\x88\xc4\xc1")], "5"),
             ("before a head", &[MISSED, unary(b"\xbe"), unary(b"\xbe")], "gap"),
             ("an evicted content type", &[MISSED, whole(b"\x88\xbf\xbe")], "gap"),
+            ("a content type that was added again", &after_eviction, "14"),
+            ("two content types in use", &after_second_type, "gap"),
+            ("trailers of a missed head", &[MISSED, whole(b"\xc0"), whole(b"\x88\xc2\xbe")], "14"),
             ("moved too far", &[MISSED, whole(b"\x88\xe2\xde")], "gap"),
             ("a place that varies", &[whole(b"\x88\xbe\xc2"), MISSED, whole(b"\x88\xc2\xbe")], "gap"),
             ("a repeated segment", &[MISSED, unary(b"\x40\x01a\x00"), filled], "14"),
             ("one of two", &[MISSED, unary(b"\xbe"), MISSED, unary(b"\xbe"), filled], "gap"),
         ],
     );
+}
+
+#[test]
+fn only_a_prompt_call_shows_the_trailers_of_a_success() {
+    let mut connection = Connection::default();
+    for (serial, waited, is_success) in [(0, 60_000, false), (1, 20, true), (2, 60_000, true)] {
+        let mut piece = trailers(serial, b"\xca\xc9");
+        (piece.start.state, piece.start.answer.waited) = (BEGUN | ONE_MESSAGE, Some(Millis(waited)));
+        assert_eq!(matches!(connection.read(piece), Reading::Nothing), is_success, "{serial}");
+    }
 }

@@ -167,14 +167,28 @@ async fn a_backlog_of_healthy_blocks_shows_without_an_event() {
 
 #[tokio::test]
 async fn one_message_is_a_success_on_an_older_connection() {
-    for (sizes, gaps) in [(&[5][..], 0), (&[16_384, 5, 0], 0), (&[], 1), (&[5, 5], 1), (&[5, 5, 5], 1)] {
+    // The size of the first message with its prefix, those of the frames, and whether the request is complete.
+    for (message, sizes, is_asked, gaps) in [
+        (5_u32, &[5][..], true, 0),
+        (16_389, &[16_384, 5, 0], true, 0),
+        (16_384, &[16_384], true, 0),
+        (20, &[5, 15], true, 0),
+        (5, &[], true, 1),
+        (5, &[5, 5], true, 1),
+        (5, &[250], true, 1),
+        (5, &[16_384, 6], true, 1),
+        (20, &[10], true, 1),
+        (5, &[5], false, 1),
+    ] {
         let namespace = Namespace::new();
         let mut pair = namespace.run(Pair::open);
         pair.start_http2();
         let mut trace = Trace::of(&namespace);
-        pair.ask(&call(3)).answer(&frame(1, 4, 3, b"\x88\xc0"));
+        let request = if is_asked { call(3) } else { frame(1, 4, 3, b"\x83\x86\x84") };
+        pair.ask(&request).answer(&frame(1, 4, 3, b"\x88\xc0"));
+        let mut data = [0].into_iter().chain((message - 5).to_be_bytes()).chain(std::iter::repeat(0));
         for size in sizes {
-            pair.answer(&frame(0, 0, 3, &vec![0; *size]));
+            pair.answer(&frame(0, 0, 3, &data.by_ref().take(*size).collect::<Vec<u8>>()));
         }
         pair.answer(&frame(1, 5, 3, b"\xbf\xbe"));
         trace.detach();
