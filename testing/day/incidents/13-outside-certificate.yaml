@@ -9,7 +9,8 @@ objects:
   sidecar: false
   run: web_server
   env: {CONFIG: "server { listen 8443 ssl; ssl_protocols TLSv1.2 TLSv1.3; ssl_certificate /apps/expired.crt; ssl_certificate_key /apps/tls.key; return 200; }"}
-- {kind: Service, name: stand-in, spec: {clusterIP: None, selector: {app: partner}, ports: [{name: tls, port: 8443}]}}
+# The name of a headless Service resolves only once its pod is ready, and the sidecar would keep the empty answer for a minute.
+- {kind: Service, name: stand-in, spec: {selector: {app: partner}, ports: [{name: tls, port: 8443}]}}
 - kind: ServiceEntry
   name: partner
   spec:
