@@ -163,7 +163,7 @@ impl Message {
         if first >= POINTER {
             at = self.name_offset - DNS_HEADER + u32::from(u16::from_be_bytes([first & !POINTER, second]));
         }
-        hash_name::<false>(ctx, at).map(|(_, label, _)| label)
+        hash_name::<false>(ctx, hide(at)).map(|(_, label, _)| label)
     }
 
     /// Returns `None` at the first address, and if the records go on beyond the packet or the limit.
@@ -171,7 +171,7 @@ impl Message {
     /// Masks keep the loop to one path. With branches, the verifier of Linux 6.1 exceeds its limit.
     #[inline(always)]
     fn find_last_target(&self, ctx: &SkBuffContext) -> Option<u32> {
-        let (mut at, mut left, mut target) = (self.name_offset + self.name_length + 4, self.records, 0);
+        let (mut at, mut left, mut target) = (hide(self.name_offset + self.name_length + 4), self.records, 0);
         for _ in 0..MAX_RECORD_STEPS {
             if left == 0 {
                 return (target != 0).then_some(target);
@@ -210,11 +210,18 @@ impl Message {
     }
 }
 
-/// Hides a value from LLVM, which would turn a mask into a branch.
+/// Hides a value from LLVM, which would turn a mask into a branch, and from the verifier, which would check the rest
+/// of the program once for each of its ranges. The verifier forgets what is stored in the upper half of a word.
 #[inline(always)]
 fn hide(value: u32) -> u32 {
-    // SAFETY: a local variable.
-    unsafe { (&raw const value).read_volatile() }
+    let mut word = MaybeUninit::<u64>::uninit();
+    // SAFETY: both halves of a local variable. Writing the whole keeps LLVM from splitting it.
+    unsafe {
+        word.as_mut_ptr().write_volatile(0);
+        let half = word.as_mut_ptr().cast::<u32>().add(1);
+        half.write_volatile(value);
+        half.read_volatile()
+    }
 }
 
 /// Returns the hashes of a name and of its first label, and the name's length with the final zero. Without

@@ -101,6 +101,8 @@ fn counts_what_a_sidecar_denies_to_an_outside_client() {
 #[test]
 fn a_denied_channel_keeps_the_mutual_tls_of_its_service() {
     let (mut scene, channel) = find(MtlsMode::Strict, CLIENT, VIP, History { protocol: Some(Protocol::Http2), ..USED });
+    scene.change(SECOND, super::streams::policy());
+    scene.lab.wire.advance(2 * SECOND);
     scene.answer(&channel, &payloads::destination_proxy_response(403, ResponseBody::AccessDenied), false);
     let verdict = scene.only_failure(&[CLIENT]).verdict;
     assert_eq!((verdict.reason, verdict.security), (Some(Reason::AuthorizationDenied), Security::MutualTls));

@@ -63,7 +63,7 @@ fn cut_dialogue(
     scene.failures(&[CLIENT]).iter().map(|failure| (failure.verdict.reason, failure.ended_at)).collect()
 }
 
-fn policy() -> Fact {
+pub(super) fn policy() -> Fact {
     let (key, action) = (key("shop/new"), AuthorizationAction::Deny);
     let (targets, rules) = (Vec::new(), Vec::new());
     Fact::AuthorizationPolicy(AuthorizationPolicy { key, selector: None, targets, action, dry_run: false, rules })
