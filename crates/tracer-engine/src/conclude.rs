@@ -5,7 +5,7 @@ use crate::classify::{Classification, Classifier, Decision};
 use crate::failure::FailureTracker;
 use crate::flow::{FlowTable, FlowView, LegKey, ReportedVerdict};
 use crate::network_policy::{self, PolicyJudge};
-use crate::noise::{OptionalNames, StrayClients};
+use crate::noise::{StrayClients, mark_optional_name};
 use crate::proxy_logs::add_proxy_logs;
 use crate::record::{Attribution, EvidenceKind, EvidenceLine, FlowEnd, FlowId, FlowRecord, LegKind, Record};
 use crate::{Engine, ambient, emit_end, stale_address};
@@ -94,7 +94,7 @@ const STEPS: &[(Step, &[Occasion])] = {
         (OnRecord(|pass, record| add_proxy_logs(pass.index, record)), &[Due, Drain, Failure]),
         // A gateway accepts no connection on the other occasions.
         (OnRecord(|pass, record| pass.stray_clients.judge(record)), &[Due, Drain, Failure]),
-        (OnRecord(|pass, record| pass.optional_names.judge(pass.index, pass.failures.timeline(), record)), &[Lookup]),
+        (OnRecord(|_, record| mark_optional_name(record)), &[Lookup]),
     ]
 };
 
@@ -121,7 +121,6 @@ struct Pass<'e> {
     failures: &'e mut FailureTracker,
     policies: &'e mut PolicyJudge,
     stray_clients: &'e mut StrayClients,
-    optional_names: &'e mut OptionalNames,
     reads_payload: bool,
     reads_dns: bool,
     is_blind: bool,
@@ -198,7 +197,6 @@ impl Engine {
             failures: &mut self.failures,
             policies: &mut self.policies,
             stray_clients: &mut self.stray_clients,
-            optional_names: &mut self.optional_names,
             reads_payload: self.reads_payload,
             reads_dns: self.reads_dns,
             is_blind: self.is_blind,

@@ -70,7 +70,6 @@ pub struct Engine {
     missing_facts: MissingFacts,
     policies: PolicyJudge,
     stray_clients: noise::StrayClients,
-    optional_names: noise::OptionalNames,
     /// The value of [`EngineConfig::first_bytes`].
     reads_payload: bool,
     /// The value of [`EngineConfig::dns`].
@@ -229,7 +228,6 @@ impl Engine {
             missing_facts: MissingFacts::default(),
             policies: PolicyJudge::default(),
             stray_clients: noise::StrayClients::default(),
-            optional_names: noise::OptionalNames::default(),
             reads_payload: first_bytes,
             reads_dns: dns,
             is_blind: false,
@@ -422,7 +420,6 @@ impl Engine {
         self.failures.note_facts(&self.index, at, delta);
         self.policies.note_facts(&self.index, at, delta);
         self.stray_clients.note_facts(delta);
-        self.optional_names.note_time(at);
         self.index.apply(at, delta);
         if let Delta::OnDemand(change) = delta {
             let has_pod = |ip| self.index.pod_at(ip, at).is_some();

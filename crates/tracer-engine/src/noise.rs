@@ -3,5 +3,5 @@
 mod optional_names;
 mod stray_clients;
 
-pub(crate) use optional_names::OptionalNames;
+pub(crate) use optional_names::mark_optional_name;
 pub(crate) use stray_clients::StrayClients;

@@ -421,7 +421,7 @@ pub enum EvidenceKind {
     Blind,
     /// A scanner or a broken client outside the cluster has failed at a gateway.
     StrayClient,
-    /// The pod gets along without the DNS name that it has missed.
+    /// Libraries are known to probe the missing DNS name.
     OptionalName,
     /// The call has bypassed a waypoint or ztunnel. The text explains the flow's symptom.
     Bypass,

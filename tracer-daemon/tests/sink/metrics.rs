@@ -15,7 +15,7 @@ use tracer_engine::record::{
     Attribution, DropsRecord, EvidenceKind, EvidenceLine, FlowEnd, FlowId, FlowOutcome, FlowRecord, LegKind, Record,
     ShedRecord, VerdictScope,
 };
-use tracer_engine::socket::ShedCounts;
+use tracer_engine::socket::{Lookup, LookupResult, ShedCounts};
 use tracer_istio::mesh::facts::Kind;
 use tracer_istio::net::Ktime;
 use tracer_istio::verdict::{Cause, Class, Reason, Security};
@@ -544,6 +544,8 @@ fn keeps_the_order_of_a_jobs_calls_within_a_limit_and_for_a_while() {
     {
         flow_metrics.record(&record);
     }
+    flow_metrics.record(&of_job("a", 1, mark(rejected(), EvidenceKind::OptionalName)));
+    flow_metrics.record(&of_job("a", 2, mark(healthy(), EvidenceKind::NoSuccess)));
     assert_eq!(count(""), 0);
     flow_metrics.record(&of_job("billing", 7, healthy()));
     flow_metrics.record(&of_job("billing", 5, rejected()));
@@ -554,6 +556,24 @@ fn keeps_the_order_of_a_jobs_calls_within_a_limit_and_for_a_while() {
     assert_eq!((count("failure"), count("success")), (1, 256));
     flow_metrics.tick(Ktime(0) + Duration::from_mins(17));
     assert_eq!(count(""), 0);
+}
+
+#[test]
+fn a_jobs_failed_lookup_ends_when_it_resolves_the_same_name() {
+    let (mut flow_metrics, _, exposition) = register(10_000);
+    let resolved = || FlowRecord { scope: VerdictScope::Lookup, ..healthy() };
+    for (job, name, result, mut record, has_ended) in [
+        ("billing", "db", LookupResult::NoSuchName, rejected(), false),
+        ("billing", "pushgateway", LookupResult::Resolved, resolved(), false),
+        ("backup", "db", LookupResult::Resolved, resolved(), false),
+        ("billing", "db", LookupResult::Resolved, resolved(), true),
+    ] {
+        record.lookup =
+            Some(Box::new(Lookup { name: name.into(), result, other_names: false, is_tcp: false, has_worked: false }));
+        flow_metrics.record(&of_job(job, 1, record));
+        let text = exposition.encode(ExpositionFormat::Classic).unwrap();
+        assert_eq!(text.contains("\nmeshtracer_job_last_success"), has_ended, "{job} {name}");
+    }
 }
 
 #[test]

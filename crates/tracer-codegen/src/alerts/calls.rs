@@ -15,8 +15,6 @@ const REJECTIONS: &str = "meshtracer_flow_rejections_total";
 const FAILURES: &str = "meshtracer_failures_total";
 
 const NO_NOISE: &str = r#"noise=~"none|""#;
-const OPTIONAL_NAME_ALERT: &str = "MeshTracerOptionalNameMissing";
-const OPTIONAL_NAME: &str = r#"noise="optional-name""#;
 /// The rejections that scanners cause, in the metrics of an older daemon, which lack the label `noise`.
 const BY_SCANNERS: &str = "meshtracer_flow_rejections_total{noise=\"\",source_workload=\"unknown\",reason=~\"no-route|gateway-wrong-protocol\"} \
     or meshtracer_flow_rejections_total{noise=\"\",source_workload=\"unknown\",cause=~\"host-not-served|server-name-unknown|server-name-missing|client-certificate-missing\"}";
@@ -24,7 +22,7 @@ const ISTIOD_LABELS: [&str; 2] = ["destination_service_name", "destination_workl
 const REASON_LABEL: &str = "{{ $labels.reason }}";
 
 pub(super) fn call_rules() -> impl Iterator<Item = AlertRule> {
-    Alert::ALL.iter().map(|alert| flow_rule(*alert)).chain([istiod_rule(), job_rule(), optional_name_rule()])
+    Alert::ALL.iter().map(|alert| flow_rule(*alert)).chain([istiod_rule(), job_rule()])
 }
 
 fn call_warning(name: &'static str, meaning: &'static str, expression: String) -> AlertRule {
@@ -73,10 +71,9 @@ fn flow_rule(alert: Alert) -> AlertRule {
         Alert::Failed => warning(
             "requests between two workloads fail, and not because the application answers with an error",
             format!(
-                "sum by ({PAIR}, cause) ({} unless {} or {}) unless on ({PAIR}) {} or sum by ({PAIR}, cause) ({rejected})",
+                "sum by ({PAIR}, cause) ({} unless {}) unless on ({PAIR}) {} or sum by ({PAIR}, cause) ({rejected})",
                 select_calls(FAILURES, r#"reason!="application-error",traffic!="probe""#),
                 select_timeouts_at_server(),
-                select_forgotten_names(),
                 select_calls(REJECTIONS, &format!(r#"reason!~"{own}",traffic!="probe""#)),
             ),
         ),
@@ -152,47 +149,20 @@ fn select_timeouts_at_server() -> String {
     )
 }
 
-/// Selects the names that look optional only because a new daemon or a new pod has not seen them work. Their alert goes
-/// on, unless the workload already missed an optional name before.
-fn select_forgotten_names() -> String {
-    // A name is not optional before its pod is ready, so a slow start can raise a short alert.
-    let firing = format!(r#"ALERTS{{alertname="{}",alertstate="firing"}}"#, Alert::Failed.code());
-    format!(
-        "rate({FAILURES}{{{OPTIONAL_NAME}}}[5m]) > 0 and on ({PAIR}, cause) ({firing} and {firing} offset 5m) \
-         and on ({CLIENT}) last_over_time({FAILURES}{{cause=\"outside-name\",noise=\"none\"}}[1d]) \
-         unless on ({CLIENT}) last_over_time(ALERTS{{alertname=\"{OPTIONAL_NAME_ALERT}\"}}[1d])"
-    )
-}
-
-fn optional_name_rule() -> AlertRule {
-    let meaning = "a ready pod keeps looking up an outside name that was never seen to have an address: the name is optional, or wrong";
-    let expression = format!(
-        "sum by ({PAIR}, cause) (rate({FAILURES}{{{OPTIONAL_NAME}}}[5m])) > 0 \
-         unless on ({PAIR}, cause) ALERTS{{alertname=\"{}\"}}",
-        Alert::Failed.code()
-    );
-    call_warning(OPTIONAL_NAME_ALERT, meaning, expression).into_info()
-}
-
 fn job_rule() -> AlertRule {
     let name = "MeshTracerJobCallsFailed";
     let peers = format!("{CLIENT}, {SERVER}, {SERVICE}");
     // A series lasts for 15 minutes, so the alert of an hourly Job has no pause.
-    let select_last = |result: &str, matchers: &str, by: &str| {
-        format!("max by ({by}) (max_over_time(meshtracer_job_last_{result}_timestamp_seconds{matchers}[1h]))")
+    let select_last = |result: &str, by: &str| {
+        format!("max by ({by}) (max_over_time(meshtracer_job_last_{result}_timestamp_seconds[1h]))")
     };
-    let select_failures = |matchers| select_last("failure", matchers, &format!("{peers}, reason, cause"));
-    let select_repaired = |matchers, on: &str| {
-        format!("{} < on ({on}) group_left () {}", select_failures(matchers), select_last("success", "", on))
-    };
-    // The labels of a look-up can name the DNS server, so any later connection ends its failure. A Job that runs every
-    // minute also has a rate, and keeps the alert that came first.
+    let failures = select_last("failure", &format!("{peers}, reason, cause"));
+    // A Job that runs every minute also has a rate, and keeps the alert that came first.
     let expression = format!(
-        "{} unless {} unless {} unless on ({CLIENT}, reason) (ALERTS{{alertname=~\"{}\"}} \
+        "{failures} unless {failures} < on ({peers}) group_left () {} \
+         unless on ({CLIENT}, reason) (ALERTS{{alertname=~\"{}\"}} \
          unless on ({CLIENT}, reason) ALERTS{{alertname=\"{name}\",alertstate=\"firing\"}})",
-        select_failures(""),
-        select_repaired("", &peers),
-        select_repaired(r#"{reason=~"dns-.*"}"#, CLIENT),
+        select_last("success", &peers),
         [Alert::Rejected, Alert::Unanswered, Alert::Failed].map(Alert::code).join("|"),
     );
     let meaning = "the last call of a Job or CronJob to a server has failed, and no retry or later run has got through";

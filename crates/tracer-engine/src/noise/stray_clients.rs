@@ -19,6 +19,10 @@ const MIN_FAILURES: usize = 3;
 /// The number of client addresses that are compared, and how long each counts.
 const RECENT_CLIENTS: usize = 16;
 const CLIENT_LIFETIME: Duration = Duration::from_mins(1);
+/// The number of addresses whose equal faults count together, whatever their hosts.
+const MIN_CLIENTS_ACROSS_HOSTS: usize = 3;
+/// A majority of failures that lasts this long is not one client's burst.
+const MAX_BURST: Duration = Duration::from_mins(1);
 /// After this time without a success, a few equal failures outweigh all earlier successes.
 const STANDSTILL: Duration = Duration::from_secs(10);
 /// How long a success shows that a host is ours.
@@ -37,19 +41,31 @@ pub(crate) struct StrayClients {
     objects: HashMap<(Kind, ObjectKey), Vec<Name>>,
     /// How often `objects` has each host.
     configured: HashMap<Name, usize>,
-    /// The histories of whole gateways, and of hosts that are or were configured.
+    /// The histories of whole gateways, and of hosts and `*.suffix` entries that are or were configured.
     own: HashMap<HistoryKey, CallHistory>,
     /// The histories of hosts that have worked by a wildcard. Any client can fill this table.
     wildcard: HashMap<HistoryKey, CallHistory>,
     swept: Ktime,
 }
 
+#[derive(Clone, Debug)]
+struct GatewayCall {
+    at: Ktime,
+    client: IpAddr,
+    is_from_node: bool,
+    host: Name,
+    /// `None` if the call has worked.
+    fault: Option<ClientFault>,
+}
+
 #[derive(Debug, Default)]
 struct CallHistory {
-    /// The newest call is first. A failed call has its host, and one that worked has `None`.
-    calls: VecDeque<Option<Name>>,
-    /// The latest call of each client.
-    clients: VecDeque<(IpAddr, Ktime, Option<Name>)>,
+    /// The newest call is first.
+    calls: VecDeque<GatewayCall>,
+    /// The latest success and the latest failure of each client.
+    clients: VecDeque<GatewayCall>,
+    /// Since when most calls have failed.
+    failing_since: Option<Ktime>,
     worked: Option<Ktime>,
     /// The latest fault, and how often it has come in a row.
     run: Option<(ClientFault, usize)>,
@@ -100,23 +116,48 @@ impl StrayClients {
         let (host, now) = (visit.host.clone().unwrap_or_default(), record.at);
         let key_of = |host| (visit.pod.pod.namespace.clone(), visit.pod.workload.name.clone(), host);
         let whole = find_or_add(&mut self.own, key_of(Name::default()))?;
-        whole.add(record, &host, fault);
-        let is_common = fault.is_some() && whole.is_mostly_failing(&host, now);
+        let is_from_node = matches!(record.client.identity, Attribution::Node(_));
+        let call = GatewayCall { at: now, client: record.client.ip, is_from_node, host: host.clone(), fault };
+        let count = record.failure.as_ref().map_or(1, |failure| failure.count.min(RECENT_CALLS as u64) as usize);
+        whole.add(&call, count);
+        let is_common = fault.is_some() && whole.is_mostly_failing(&call, |own| own.host == host);
         if !is_name(&host) {
             // Scanners know only the address, so they are the majority at every idle gateway.
             return fault.map(|_| !is_common || visit.backends.is_empty() && !whole.has_served_address);
         }
+        let is_of_other_client =
+            |own: &GatewayCall| own.fault.is_some() && own.host == host && own.client != call.client;
+        // A node's address can stand for any number of clients.
+        let mut is_outage = is_common
+            && (is_from_node || !visit.backends.is_empty() || whole.calls.iter().any(is_of_other_client))
+            || fault.is_some() && whole.is_failing_across_hosts(&call);
         let (key, is_configured) = (key_of(host.clone()), self.configured.contains_key(&host));
+        if !is_configured && let Some(entry) = self.find_suffix_entry(&host) {
+            let history = find_or_add(&mut self.own, key_of(entry))?;
+            history.add(&call, count);
+            is_outage |= is_common || fault.is_some() && history.has_outage(&call);
+        }
         let history = if is_configured || self.own.contains_key(&key) {
             find_or_add(&mut self.own, key)?
         } else if has_worked || self.wildcard.contains_key(&key) {
             find_or_add(&mut self.wildcard, key)?
         } else {
-            return Some(!is_common);
+            return Some(!is_outage);
         };
-        history.add(record, &host, fault);
+        history.add(&call, count);
         let is_ours = is_configured || history.worked.is_some_and(|at| now.since(at) < HOST_LIFETIME);
-        fault.map(|_| !(is_common || is_ours && (history.is_mostly_failing(&host, now) || history.has_stopped(now))))
+        fault.map(|_| !(is_outage || is_common || is_ours && history.has_outage(&call)))
+    }
+
+    /// Returns the longest configured `*.suffix` that matches the host.
+    fn find_suffix_entry(&self, host: &str) -> Option<Name> {
+        let mut rest = host;
+        loop {
+            rest = rest.split_once('.')?.1;
+            if let Some((entry, _)) = self.configured.get_key_value(format!("*.{rest}").as_str()) {
+                return Some(entry.clone());
+            }
+        }
     }
 
     fn sweep(&mut self, now: Ktime) {
@@ -131,31 +172,53 @@ impl StrayClients {
 }
 
 impl CallHistory {
-    fn add(&mut self, record: &FlowRecord, host: &Name, fault: Option<ClientFault>) {
-        let count = record.failure.as_ref().map_or(1, |failure| failure.count.min(RECENT_CALLS as u64) as usize);
-        let (call, client) = (fault.map(|_| host.clone()), record.client.ip);
+    fn add(&mut self, call: &GatewayCall, count: usize) {
+        let fault = call.fault;
         self.calls.truncate(RECENT_CALLS - count);
         (0..count).for_each(|_| self.calls.push_front(call.clone()));
         // The users behind a load balancer share its address, so an address can both work and fail.
-        self.clients.retain(|(ip, _, own)| (*ip, own.is_some()) != (client, call.is_some()));
+        self.clients.retain(|own| (own.client, own.fault.is_some()) != (call.client, fault.is_some()));
         self.clients.truncate(RECENT_CLIENTS - 1);
-        self.clients.push_front((client, record.at, call));
+        self.clients.push_front(call.clone());
+        self.failing_since = self.has_majority(|_| true).then_some(self.failing_since.unwrap_or(call.at));
         let earlier = self.run.filter(|(own, _)| Some(*own) == fault).map_or(0, |(_, count)| count);
         self.run = fault.map(|fault| (fault, earlier.saturating_add(count)));
-        self.used = record.at;
+        self.used = call.at;
         if fault.is_none() {
-            self.worked = Some(record.at);
-            self.has_served_address |= !is_name(host);
+            self.worked = Some(call.at);
+            self.has_served_address |= !is_name(&call.host);
         }
     }
 
-    /// Returns whether at least half of the calls failed for this host, and no fewer clients than have worked.
-    fn is_mostly_failing(&self, host: &Name, now: Ktime) -> bool {
-        let failed = self.calls.iter().flatten().filter(|own| *own == host).count();
-        let count_clients = |call: Option<&Name>| {
-            self.clients.iter().filter(|(_, at, own)| own.as_ref() == call && now.since(*at) < CLIENT_LIFETIME).count()
-        };
-        failed >= MIN_FAILURES && 2 * failed >= self.calls.len() && count_clients(Some(host)) >= count_clients(None)
+    /// Returns whether the selected failures are at least half of the calls.
+    fn has_majority(&self, is_selected: impl Fn(&GatewayCall) -> bool) -> bool {
+        let failed = self.calls.iter().filter(|own| own.fault.is_some() && is_selected(own)).count();
+        failed >= MIN_FAILURES && 2 * failed >= self.calls.len()
+    }
+
+    fn count_clients(&self, now: Ktime, is_selected: impl Fn(&GatewayCall) -> bool) -> usize {
+        self.clients.iter().filter(|own| now.since(own.at) < CLIENT_LIFETIME && is_selected(own)).count()
+    }
+
+    /// Returns whether the selected failures are the majority, and not only those of a few strangers.
+    fn is_mostly_failing(&self, call: &GatewayCall, is_selected: impl Fn(&GatewayCall) -> bool) -> bool {
+        let is_own_success = |own: &GatewayCall| own.fault.is_none() && own.client == call.client && is_selected(own);
+        let may_be_balancer = call.is_from_node || self.clients.iter().chain(&self.calls).any(is_own_success);
+        let failing = self.count_clients(call.at, |own| own.fault.is_some() && is_selected(own));
+        self.has_majority(is_selected)
+            && (may_be_balancer || failing >= self.count_clients(call.at, |own| own.fault.is_none()))
+    }
+
+    fn is_failing_across_hosts(&self, call: &GatewayCall) -> bool {
+        let is_equal = |own: &GatewayCall| own.fault == call.fault && is_name(&own.host);
+        self.count_clients(call.at, is_equal) >= MIN_CLIENTS_ACROSS_HOSTS && self.is_mostly_failing(call, is_equal)
+    }
+
+    /// Judges a failed call by the history of its own host or `*.suffix`.
+    fn has_outage(&self, call: &GatewayCall) -> bool {
+        self.is_mostly_failing(call, |_| true)
+            || self.has_stopped(call.at)
+            || self.failing_since.is_some_and(|since| call.at.since(since) >= MAX_BURST)
     }
 
     fn has_stopped(&self, now: Ktime) -> bool {

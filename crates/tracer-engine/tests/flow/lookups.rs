@@ -107,31 +107,18 @@ fn is_optional(engine: &mut Engine, name: &str, minute: u64, has_worked: bool) -
 }
 
 #[test]
-fn a_name_is_optional_only_if_a_ready_pod_has_always_missed_it() {
+fn a_name_is_optional_only_if_libraries_probe_it_and_it_has_never_worked() {
     let mut watching = engine(&cluster());
     for (name, minute, has_worked, expected) in [
-        ("flags.example.com", 1, false, true),
+        ("db.exmaple.com", 1, false, false),
         ("sevrer", 1, false, false),
-        ("gone.example.com", 1, true, false),
-        ("gone.example.com", 2, false, false),
-        ("pooled.example.com", 30, false, false),
-        ("flags.example.com", 100, false, true),
-        ("flags.example.com", 300, false, false),
+        ("metadata.google.internal.example.com", 1, false, false),
+        ("metadata.google.internal", 1, false, true),
+        ("metadata.google.internal", 300, false, true),
+        ("metadata.google.internal", 301, true, false),
     ] {
         assert_eq!(is_optional(&mut watching, name, minute, has_worked), expected, "{name} at {minute}");
     }
-    let mut unready = cluster();
-    for fact in &mut unready.facts {
-        if let Fact::Pod(pod) = fact {
-            pod.ready = false;
-        }
-    }
-    assert!(!is_optional(&mut engine(&unready), "flags.example.com", 1, false));
-    let mut full = engine(&cluster());
-    assert_eq!(
-        (0..5000).filter(|number| is_optional(&mut full, &format!("n{number}.example.com"), 1, false)).count(),
-        4096
-    );
 }
 
 /// The name, the cause of its NXDOMAIN, and the end of the record's text.

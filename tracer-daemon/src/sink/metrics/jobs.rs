@@ -9,7 +9,8 @@ use prometheus_client::registry::{Registry, Unit};
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::atomic::AtomicU64;
-use tracer_engine::record::{Attribution, FlowRecord, Reporter, Traffic, VerdictScope};
+use tracer_engine::record::{Attribution, EvidenceKind, FlowRecord, Reporter, Traffic, VerdictScope};
+use tracer_engine::socket::LookupResult;
 use tracer_istio::net::{Ktime, Name};
 use tracer_istio::verdict::{Class, Reason, ReasonTrait, Symptom};
 use tracer_recording::fair::{FairStore, Ticket};
@@ -22,6 +23,8 @@ const MAX_SERIES: usize = 256;
 pub(super) struct JobMetrics {
     failures: TimeFamily<RejectionLabels>,
     successes: TimeFamily<PeerLabels>,
+    /// The last DNS name that each series of `failures` has missed.
+    missed_names: HashMap<RejectionLabels, Name>,
     /// The Unix time of `Ktime(0)` in seconds.
     booted: f64,
 }
@@ -41,13 +44,17 @@ impl JobMetrics {
         registry.register_with_unit("job_last_failure_timestamp", help, Unit::Seconds, failures.family.clone());
         let help = "Time of the last connection of a Job or CronJob that got through";
         registry.register_with_unit("job_last_success_timestamp", help, Unit::Seconds, successes.family.clone());
-        Self { failures, successes, booted: find_boot_time() }
+        Self { failures, successes, missed_names: HashMap::new(), booted: find_boot_time() }
     }
 
     pub(super) fn record(&mut self, record: &FlowRecord) {
         let FlowRecord { at, reporter, client, verdict, symptom, traffic, scope, failure, .. } = record;
         let (Attribution::Pod(pod) | Attribution::Tombstone(pod)) = &client.identity else { return };
         let is_of_job = matches!(&*pod.workload.kind, "Job" | "CronJob");
+        if is_of_job && *scope == VerdictScope::Lookup {
+            self.end_failed_lookups(record, &pod.pod.namespace);
+            return;
+        }
         if !is_of_job || (*reporter, *traffic) != (Reporter::Source, Traffic::App) {
             return;
         }
@@ -58,13 +65,36 @@ impl JobMetrics {
         // A retry on the same connection has no record if it works.
         let is_passing = |reason: Reason| reason.has_trait(ReasonTrait::Passing) || reason == Reason::KeepAliveRace;
         let is_excused = is_later_request && verdict.reason.is_some_and(is_passing)
+            || record.find_noise().is_some()
             || *symptom == Some(Symptom::ApplicationError)
             || failure.as_ref().is_some_and(|failure| failure.gap.is_some());
-        let has_answer = verdict.class != Class::Undetermined || record.bytes_received > 0;
+        let has_succeeded = (verdict.class != Class::Undetermined || record.bytes_received > 0)
+            && !record.evidence.iter().any(|line| line.kind == EvidenceKind::NoSuccess);
         if verdict.class == Class::Rejected && !is_excused {
-            self.failures.set(RejectionLabels { peers, ..RejectionLabels::of(record) }, time, *at, &pod.pod.namespace);
-        } else if verdict.class != Class::Rejected && !is_later_request && has_answer {
+            let labels = RejectionLabels { peers, ..RejectionLabels::of(record) };
+            if let Some(lookup) = &record.lookup {
+                self.missed_names.retain(|own, _| self.failures.known.contains_key(own));
+                self.missed_names.insert(labels.clone(), lookup.name.clone());
+            }
+            self.failures.set(labels, time, *at, &pod.pod.namespace);
+        } else if verdict.class != Class::Rejected && !is_later_request && has_succeeded {
             self.successes.set(peers, time, *at, &pod.pod.namespace);
+        }
+    }
+
+    /// Notes a resolved name as a success with the labels of its failure, which can be those of the DNS server.
+    fn end_failed_lookups(&mut self, record: &FlowRecord, namespace: &Name) {
+        let Some(lookup) = record.lookup.as_ref().filter(|lookup| lookup.result == LookupResult::Resolved) else {
+            return;
+        };
+        let (time, own) = (self.booted + record.at.0 as f64 / 1e9, PeerLabels::of(record));
+        for (RejectionLabels { peers, .. }, name) in &self.missed_names {
+            if *name == lookup.name
+                && peers.source_workload == own.source_workload
+                && peers.source_workload_namespace == own.source_workload_namespace
+            {
+                self.successes.set(peers.clone(), time, record.at, namespace);
+            }
         }
     }
 
@@ -72,6 +102,7 @@ impl JobMetrics {
     pub(super) fn expire(&mut self, before: Ktime) {
         self.booted = find_boot_time();
         self.failures.expire(before);
+        self.missed_names.retain(|own, _| self.failures.known.contains_key(own));
         self.successes.expire(before);
     }
 }
