@@ -176,7 +176,7 @@ async fn find_answer(
         *all || problem.traffic == "app" || causes.any(|cause| cause == Cause::ProbeAddress.code())
     };
     let watch = gaps::watch_clients(&result, &subject, source, question, now);
-    let found = result.flows.find_problems(&watch, |standing| options.is_listed(standing));
+    let found = result.flows.find_problems(&watch, &options.guard, |standing| options.is_listed(standing));
     let (troubles, hidden): (Vec<_>, Vec<_>) = found.problems.into_iter().partition(is_shown);
     let (flows, application_flows) = result.flows.count();
     let mut answer = WhyAnswer {
@@ -206,6 +206,11 @@ async fn find_answer(
     };
     let daemons = source.daemons().await?;
     add_fixes(source, daemons.as_ref(), &mut answer.troubles).await?;
+    // A problem that is left out must not prevent the search for earlier ones.
+    let omits_deleted = !all && options.time.until.is_none();
+    if omits_deleted {
+        deleted::remove_problems(source, daemons.as_ref(), &subject, &mut answer).await?;
+    }
     // A client in back-off, or with a connection that hangs, has no record in a short time range.
     let before = TimeRange { since: since.checked_sub(LOOK_BACK).unwrap_or(since), until: since };
     let has_earlier_records = whole.is_some_and(|whole| whole.since <= since && whole.until >= before.since);
@@ -217,12 +222,16 @@ async fn find_answer(
         answer.subject = subject.full_name(wider.flows.matches()).unwrap_or(answer.subject);
         let question = TimeQuestion { range: TimeRange { since: before.since, ..range }, ..question };
         let watch = gaps::watch_clients(&wider, &subject, source, question, now);
-        answer.earlier = wider.flows.find_problems(&watch, |standing| options.is_listed(standing)).problems;
+        answer.earlier =
+            wider.flows.find_problems(&watch, &options.guard, |standing| options.is_listed(standing)).problems;
         answer.earlier.retain(|problem| {
             is_shown(problem) && problem.class == "rejected" && problem.last < since && !problem.is_over()
         });
         add_fixes(source, daemons.as_ref(), &mut answer.earlier).await?;
         answer.earlier.retain(state::may_remain);
+        if omits_deleted && !answer.earlier.is_empty() {
+            deleted::remove_problems(source, daemons.as_ref(), &subject, &mut answer).await?;
+        }
     }
     let lacks_nodes = matches!(source, RecordSource::Socket(_)) && result.count_cluster_nodes() > Some(1);
     let needs_places = flows == 0 || lacks_nodes || source.is_recording();
@@ -235,9 +244,6 @@ async fn find_answer(
     if is_first_search && places.as_ref().is_some_and(|own| subject.add_selected_workloads(own, result.flows.matches()))
     {
         return Box::pin(find_answer(options, searched, subject, places)).await;
-    }
-    if !all && options.time.until.is_none() {
-        deleted::remove_problems(source, daemons.as_ref(), &subject, &mut answer).await?;
     }
     answer.failed_requests = sum_counts(&answer.troubles, true);
     result.places = places.filter(|_| needs_places);

@@ -56,8 +56,10 @@ impl UnreadLookups {
             Gap::new(GapKind::DnsLookups, format!("DNS was not read on {nodes}, so look-ups may have failed"))
         });
         let flood = self.flooding_client.iter().map(|client| {
-            let says = format!("{client} had more DNS questions without an address than the probes read");
-            Gap::new(GapKind::DnsLookups, says).with_remedy("see its log, and end the look-ups that fail")
+            let says = format!(
+                "{client} has exceeded its limit of DNS questions, or a table that all pods of its node share was full"
+            );
+            Gap::new(GapKind::DnsLookups, says).with_remedy("look for a pod with many look-ups on that node")
         });
         unread.into_iter().chain(flood).collect()
     }

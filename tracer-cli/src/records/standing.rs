@@ -21,6 +21,9 @@ const FAILURE_KINDS: [EvidenceKind; 11] = {
     ]
 };
 
+/// The text of the evidence `no-success` if there was an answer.
+const ERROR_ANSWER: &str = "the first answer was an error";
+
 /// What the evidence shows of a record for which `Record::has_problem` holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RecordStanding {
@@ -53,15 +56,22 @@ impl RecordStanding {
             || gateway.as_ref().is_some_and(|visit| visit.status >= Some(400))
             || FAILURE_KINDS.into_iter().any(has_kind)
             || first_bytes().any(|line| judge_answer(line) == Some(false))
+            || evidence.iter().any(|line| line.kind == EvidenceKind::NoSuccess.code() && line.says == ERROR_ANSWER)
         {
             return Self::Failed;
         }
-        // A handshake has bytes in both directions even if a policy then denies the call.
-        let has_dialogue =
-            *bytes_sent > 0 && *bytes_received > 0 && !first_bytes().any(|line| line.says.contains("TLS"));
+        // At the start of a connection, bytes in both directions may be a mere handshake, or a proxy's error.
+        let has_dialogue = record.seen_from == "middle"
+            && *bytes_sent > 0
+            && *bytes_received > 0
+            && !first_bytes().any(|line| line.says.contains("TLS"));
         let has_answer = has_dialogue || first_bytes().any(|line| judge_answer(line) == Some(true));
         // The evidence of a record for many flows is that of only one.
-        if has_answer && record.repeated.is_none() { Self::Working } else { Self::Unproven }
+        if has_answer && !has_kind(EvidenceKind::NoSuccess) && record.repeated.is_none() {
+            Self::Working
+        } else {
+            Self::Unproven
+        }
     }
 
     /// Combines the reports of both nodes. If they saw different addresses, the client is a pod behind a NAT, which only
@@ -79,7 +89,7 @@ impl RecordStanding {
 fn judge_answer(Evidence { says, .. }: &Evidence) -> Option<bool> {
     match says.strip_prefix("HTTP ").and_then(|rest| rest.get(..3)?.parse::<u16>().ok()) {
         Some(status) => Some(status < 400 || status < 500 && says.contains("from the application")),
-        None if says.starts_with("the answer to ") => Some(false),
+        None if says.starts_with("the answer to ") || says == "answered with a TLS alert" => Some(false),
         None => (says == "answered with data").then_some(true),
     }
 }

@@ -247,13 +247,23 @@ fn concludes_from_the_records_and_reassures_only_without_a_gap() {
     assert_eq!(conclude(good.clone()), json!(["clear", "No problems", null]));
     assert_eq!(conclude(bad)[0], "problems");
     for (line, conclusion) in [
-        (open_flow(&json!({"bytes_received": 9})), "clear"),
+        (open_flow(&json!({"seen_from": "middle", "bytes_received": 9})), "clear"),
+        (open_flow(&json!({"bytes_received": 9})), "incomplete"),
         (open_flow(&json!({})), "incomplete"),
         (open_flow(&json!({"outcome": "reset"})), "problems"),
         (visit(1, "shop.example", "stray-client"), "clear"),
         (visit(1, "shop.example", "closed"), "problems"),
     ] {
         assert_eq!(conclude(format!("{line}\n"))[0], conclusion, "{line}");
+    }
+    let handshake = "0000000100000002";
+    for (own, other) in [("source", "destination"), ("destination", "source")] {
+        let open = open_flow(&json!({"id": "n1-1-2", "reporter": own, "handshake": handshake}));
+        let mut peer: Value = serde_json::from_str(&good).unwrap();
+        (peer["reporter"], peer["handshake"]) = (json!(other), json!(handshake));
+        assert_eq!(conclude(format!("{good}{open}\n")), json!(["incomplete", null, "open-outcome"]), "{own}");
+        assert_eq!(conclude(format!("{open}\n{peer}\n"))[0], "clear", "{own}");
+        assert_eq!(conclude(format!("{peer}\n{open}\n"))[0], "clear", "{own}");
     }
     assert_eq!(conclude(String::new()), json!(["incomplete", null, "never-seen"]));
     assert_eq!(conclude(good.clone() + &lost(1, 2, 0) + "\n"), json!(["incomplete", null, "events-lost"]));

@@ -50,8 +50,6 @@ struct FlowFeed {
     gaps: RecordedGaps,
     unread_lookups: UnreadLookups,
     open: OpenReports,
-    /// The gap of the first flow that is `RecordStanding::Unproven`.
-    unproven: Option<Gap>,
     /// The latest conclusion that was sent.
     sent: Option<PageConclusion>,
 }
@@ -121,7 +119,6 @@ pub(super) async fn stream_records(
         gaps: RecordedGaps::default(),
         unread_lookups: UnreadLookups::default(),
         open: OpenReports::default(),
-        unproven: None,
         sent: None,
     };
     tokio::spawn(async move {
@@ -210,11 +207,9 @@ impl FlowFeed {
             let is_application = record.traffic == "app";
             self.has_problems |=
                 is_application && standing == Some(RecordStanding::Failed) && !self.open.try_add(record);
-            // The client's node judges the calls on the connections of a sidecar.
-            let is_pooled = record.reporter == "destination" && record.client.mesh == "sidecar";
-            if is_application && standing == Some(RecordStanding::Unproven) && !is_pooled && self.unproven.is_none() {
+            if is_application && standing == Some(RecordStanding::Unproven) {
                 let [from, to] = RecordEndpoint::both(record).map(|endpoint| endpoint.short_name());
-                self.unproven = Some(describe_unproven(&from, &to, &record.id));
+                self.open.add_unproven(record, describe_unproven(&from, &to, &record.id));
             }
             let excuse = standing.filter(|_| self.concludes).and_then(|standing| match standing {
                 RecordStanding::Failed => None,
@@ -253,7 +248,7 @@ impl FlowFeed {
         state.cover(source, question, false, &mut coverage);
         coverage.extend(state.find_other_nodes(source, question.range));
         coverage.extend(self.unreadable.find_gap().into_iter().chain(self.gaps.find_gaps()));
-        coverage.extend(self.unproven.clone());
+        coverage.extend(self.open.find_gap());
         coverage.extend(self.unread_lookups.find_gaps(state, source, question.range));
         let shed = (!state.shed.all().is_empty()).then(|| {
             let mut others = coverage.clone();

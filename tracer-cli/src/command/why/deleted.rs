@@ -37,7 +37,8 @@ pub(super) async fn remove_problems(
     };
     let earlier = answer.earlier.extract_if(.., |problem| is_deleted(problem));
     let removed = earlier.chain(answer.troubles.extract_if(.., |problem| is_other(problem) && is_deleted(problem)));
-    let deleted: BTreeSet<Name> = removed.flat_map(|problem| list_namespaces(&problem)).collect();
+    let mut deleted: BTreeSet<Name> = removed.flat_map(|problem| list_namespaces(&problem)).collect();
+    deleted.extend(answer.deleted_namespaces.iter().cloned());
     answer.deleted_namespaces = deleted.into_iter().collect();
     Ok(())
 }

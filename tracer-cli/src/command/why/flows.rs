@@ -15,6 +15,7 @@ use super::state::{Success, Successes};
 use super::strays::judge_strays;
 use super::subject::{NameMatches, Subject};
 use super::tries::{ClientWatch, judge_tries};
+use crate::command::ClassGuard;
 use crate::records::names::RecordNames;
 use crate::records::{
     RecordStanding, RecordedGaps, ReportTraits, SourceLine, SourceState, TimeRange, UnreadLookups, describe_unproven,
@@ -22,7 +23,7 @@ use crate::records::{
 };
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap, HashSet};
-use tracer_api::{Code, Gap, Line, PodPlaces, Problem, Record};
+use tracer_api::{Candidate, Code, Gap, Line, PodPlaces, Problem, Record};
 use tracer_istio::net::Name;
 use tracer_recording::record_cache::RecordShape;
 
@@ -98,7 +99,7 @@ pub(super) struct SubjectFlows {
 pub(super) struct SubjectFindings {
     pub(super) problems: Vec<Problem>,
     pub(super) strays: Vec<Problem>,
-    /// Present if an application's flow is `RecordStanding::Unproven`.
+    /// Present if an application's flow is `RecordStanding::Unproven`. For a guard, one of its candidates must fail it.
     pub(super) gap: Option<Gap>,
 }
 
@@ -438,6 +439,7 @@ impl SubjectFlows {
     pub(super) fn find_problems(
         &self,
         watch: &ClientWatch<'_>,
+        guard: &ClassGuard,
         is_listed: impl Fn(RecordStanding) -> bool,
     ) -> SubjectFindings {
         let is_in_series = |id: &str, series| {
@@ -458,7 +460,11 @@ impl SubjectFlows {
         };
         let mut others: Vec<_> = reports.extract_if(.., |report| !is_listed(report.standing)).collect();
         let unproven = others.iter().filter(|report| report.standing == RecordStanding::Unproven);
-        let unproven = unproven.map(|report| &self.table.series[report.series]);
+        let unproven = unproven.map(|report| &self.table.series[report.series]).filter(|own| {
+            let codes = own.key.problem.candidates.iter().cloned();
+            let candidates: Vec<_> = codes.map(|(class, reason, cause)| Candidate { class, reason, cause }).collect();
+            guard.fail_on.is_empty() || guard.find_open_outcome(&candidates).is_some()
+        });
         let newest =
             unproven.filter(|own| own.key.problem.traffic == "app").max_by_key(|own| (own.newest.time, &own.newest.id));
         let gap = newest.map(|own| describe_unproven(&own.client, &own.key.problem.to, &own.newest.id));

@@ -3,6 +3,7 @@
 
 use super::chromium::Tab;
 use super::fake_daemon::{FIX_COMMAND, FakeDaemon, PageProcess, STRICT, flow_lines, flow_rejected_by_proxy};
+use crate::why::quiet::visit;
 use serde_json::{Value, json};
 use std::fs;
 use std::process::Command;
@@ -440,4 +441,22 @@ fn shows_losses_and_connects_again_after_the_stream_has_ended() {
     let sender = daemon.clients.recv().unwrap();
     sender.send(flow_lines(20, 25)).unwrap();
     tab.until("document.getElementById('count').textContent.startsWith('25 flows')");
+}
+
+#[test]
+#[ignore = "full: 2 s, in a real Chromium"]
+fn counts_the_first_failures_of_an_outage_but_no_other_stray_clients() {
+    let _lock = lock();
+    let lines = [
+        visit(2, "shop.example", "stray-client"),
+        visit(499, "other.example", "stray-client"),
+        visit(500, "shop.example", "stray-client"),
+        visit(501, "shop.example", "closed"),
+        visit(502, "shop.example", "stray-client"),
+    ];
+    let daemon = FakeDaemon::start(lines.join("\n") + "\n", explanation());
+    let page = PageProcess::open(&daemon);
+    let mut tab = open_tab(&page, "#view=why");
+    tab.until("document.body.textContent.includes('1 problem: 2 flows rejected')");
+    assert_eq!(tab.errors(), [""; 0]);
 }

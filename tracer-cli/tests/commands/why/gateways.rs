@@ -179,3 +179,24 @@ fn a_deleted_namespace_is_no_problem_of_the_cluster() {
     tape.delete_namespace();
     assert!(!lists_problem(&[]) && lists_problem(&["--all"]) && lists_problem(&["-n", &tape.namespace]));
 }
+
+#[test]
+fn a_deleted_namespace_does_not_hide_an_earlier_problem() {
+    let [earlier, later] = ["gateway-unknown-host", "gateway-denied"].map(Tape::without_client);
+    earlier.move_client_outside();
+    let failing = later.ask("gateway-denied.example");
+    let since = failing["troubles"][0]["first"].as_str().unwrap();
+    let ask = || {
+        let mut why = command(&["-o", "json", "--since", since, "--tape"]);
+        answer(&why.args([earlier.file.path(), later.file.path()]).output().unwrap())
+    };
+    let kept = ask();
+    assert!(kept["troubles"][0]["state"] == "failing" && kept["earlier"][0].is_null(), "{kept:#}");
+    later.delete_namespace();
+    let deleted = ask();
+    assert!(
+        deleted["troubles"][0].is_null() && deleted["earlier"][0]["reason"] == "gateway-unknown-host",
+        "{deleted:#}"
+    );
+    assert_eq!(deleted["deleted_namespaces"], json!([later.namespace]));
+}

@@ -49,6 +49,9 @@ fn lookups_that_were_not_read_are_a_gap() {
     let without_dns = ask(&[healthy.replace(r#""reads_dns":true"#, r#""reads_dns":false"#)]);
     assert_eq!(gaps(&without_dns), ["DNS was not read on node n1, so look-ups may have failed"]);
     let flooded = ask(&[healthy, lookup(2, "", "unread")]);
-    assert_eq!(gaps(&flooded), ["shop/cart-0 had more DNS questions without an address than the probes read"]);
+    assert_eq!(
+        gaps(&flooded),
+        ["shop/cart-0 has exceeded its limit of DNS questions, or a table that all pods of its node share was full"]
+    );
     assert_eq!([&without_dns["conclusion"], &flooded["conclusion"]], ["incomplete"; 2]);
 }

@@ -41,6 +41,11 @@ fn an_open_verdict_is_a_problem_only_with_evidence_of_failure() {
         (json!({"seen_from": "middle", "bytes_sent": 0}), "incomplete"),
         (answered("first-bytes", "the answer is TLS"), "incomplete"),
         (answered("first-bytes", "HTTP 503 from upstream"), "problems"),
+        (json!({"bytes_received": 9}), "incomplete"),
+        (answered("no-success", "no answer to a request was seen"), "incomplete"),
+        (answered("no-success", "the first answer was an error"), "problems"),
+        (answered("first-bytes", "answered with TLS"), "incomplete"),
+        (answered("first-bytes", "answered with a TLS alert"), "problems"),
         (answered("local-refused", "refused"), "problems"),
         (json!({"outcome": "closed"}), "problems"),
         (json!({"outcome": "still-connecting"}), "problems"),
@@ -106,5 +111,16 @@ fn a_scrape_of_a_replaced_daemon_is_a_problem_only_if_it_lasts() {
         let stale = Flow { traffic: "scrape", reason: Some("stale-pod-ip"), cause: None, ..REJECTED };
         let [first, last] = seconds.map(|second| record(&Flow { second, id: 1 + second, ..stale }));
         assert_eq!(ask_guard(&[record(&ROUTED), first, last], &[])["conclusion"], conclusion);
+    }
+}
+
+#[test]
+fn an_unproven_flow_stops_a_guard_only_if_a_candidate_would() {
+    for (class, reason, conclusion) in
+        [("rejected", REASONS[0], "incomplete"), ("mesh-routed", "host-balanced", "clear")]
+    {
+        let lines = [open_flow(&json!({"candidates": [{"class": class, "reason": reason, "cause": null}]}))];
+        assert_eq!(ask_guard(&lines, &[])["conclusion"], conclusion);
+        assert_eq!(answer(&why_at_end(journal(&lines).path(), &["-o", "json"]))["conclusion"], "incomplete");
     }
 }

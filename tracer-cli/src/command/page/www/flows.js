@@ -210,6 +210,7 @@ function summarize(record, line) {
     isOnlyRouteOpen: isOnlyRouteOpen(record) || record.no_problem === "open",
     isStray: record.no_problem === "stray",
     visit: gateway ? `${client.ip} ${gateway.host}` : null,
+    host: gateway?.host ?? null,
     ips: [client.ip, server.ip],
     port: String(server.port),
     pair: `${source} → ${target}`,

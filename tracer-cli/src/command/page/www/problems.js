@@ -11,7 +11,9 @@ import { MAX_DISTANCE, hasProblem } from "./state.js";
  * @property {string} response
  * @property {string} destination
  * @property {string} pair
+ * @property {string} traffic
  * @property {?string} visit
+ * @property {?string} host
  * @property {?string} handshake
  * @property {?string[]} folded
  * @property {boolean} isHttp
@@ -40,18 +42,40 @@ import { MAX_DISTANCE, hasProblem } from "./state.js";
 
 /** Two nodes' reports of one request are in the same period of this many milliseconds, or in adjacent periods. */
 const PERIOD = 10000;
+/** The milliseconds before a recognized outage in which equal failures belong to it. */
+const ONSET = 300000;
 
 /** Returns `{ problems, counted, flows, strays }` for `flows`. `counted` has the items whose counts add up: of two nodes' reports
     of the same calls, it has one. `allFlows` also has the flows that the filter hides, which may explain the others.
     @param {Flow[]} flows @param {Flow[]} allFlows */
 export function countAll(flows, allFlows) {
-  const distinct = removeSecondReports(removeFoldedCopies(removeStrayCopies(flows)));
+  const distinct = judgeStrays(removeSecondReports(removeFoldedCopies(removeStrayCopies(flows))), allFlows);
   const { failed, hidden } = judgeTries(distinct.filter(hasProblem), allFlows);
   const problems = [...groupByCause(failed, allFlows, false), ...groupByCause(hidden, allFlows, true)];
   const counted = distinct.filter((flow) => !flow.isFailure && flow.class !== "rejected");
   // A request whose route worked has the class of its flow, which is counted already.
   for (const problem of problems) for (const flow of problem.counted) if (flow.class === "rejected") counted.push(flow);
   return { problems, counted, flows: countFlows(distinct), strays: sumCounts(distinct.filter((flow) => flow.isStray)) };
+}
+
+/** Takes the mark of a stray client from the first failures of an outage, as `why/strays.rs` does.
+    @param {Flow[]} flows @param {Flow[]} allFlows @returns {Flow[]} */
+function judgeStrays(flows, allFlows) {
+  if (!flows.some((flow) => flow.isStray)) return flows;
+  /** @param {Flow} flow */
+  const faultOf = (flow) => `${flow.class} ${flow.why} ${flow.traffic} ${flow.destination} ${flow.host}`;
+  /** @type {Map<string, { first: number, last: number }>} */
+  const outages = new Map();
+  for (const flow of removeStrayCopies(allFlows)) {
+    if (flow.visit === null || flow.isStray || !hasProblem(flow)) continue;
+    const fault = faultOf(flow);
+    const { first, last } = outages.get(fault) ?? { first: flow.since, last: flow.at };
+    outages.set(fault, { first: Math.min(first, flow.since), last: Math.max(last, flow.at) });
+  }
+  return flows.map((flow) => {
+    const outage = flow.isStray ? outages.get(faultOf(flow)) : undefined;
+    return outage !== undefined && outage.first - flow.at <= ONSET && flow.since <= outage.last ? { ...flow, isStray: false } : flow;
+  });
 }
 
 /** Removes what the own node of a stray client with `hostNetwork` reports of the same calls, as `why/strays.rs` does.
