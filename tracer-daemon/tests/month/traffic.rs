@@ -177,8 +177,16 @@ impl SimulatedNode {
 
     fn miss_name(&mut self, client: Socket, name: &str) {
         let socket = self.with_cgroup(Socket { remote: endpoint("10.96.0.53:53"), ..client });
-        let lookup = Lookup { name: name.into(), result: LookupResult::NoSuchName, other_names: false, is_tcp: false };
-        self.send(|at| Input::Lookup(LookupEvent { at, since: at, socket, lookup, count: 1, has_denial: true }));
+        let lookup = Lookup {
+            name: name.into(),
+            result: LookupResult::NoSuchName,
+            other_names: false,
+            is_tcp: false,
+            has_worked: false,
+        };
+        self.send(|at| {
+            Input::Lookup(LookupEvent { at, since: at, socket, lookup, count: 1, has_denial: true, stopped_at: None })
+        });
     }
 
     fn lose_syn(&mut self, from: Process, to: &str) {

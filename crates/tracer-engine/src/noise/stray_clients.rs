@@ -252,8 +252,18 @@ fn find_client_fault(record: &FlowRecord) -> Option<ClientFault> {
         fault,
         (R::GatewayWrongProtocol | R::NotHttpOnHttpPort | R::TlsToHttpPort | R::RequestTooLarge | R::NoRoute, _)
             | (R::GatewayUnknownHost | R::GatewayHandshakeFailed, None | Some(C::HostNotServed | C::RouteMissing))
-            | (_, Some(C::ServerNameUnknown | C::ServerNameMissing | C::ClientCertificateMissing))
-            | (_, Some(C::RequestUnfinished | C::TokenMissing | C::TokenMalformed | C::TokenExpired))
+            | (
+                _,
+                Some(
+                    C::ServerNameUnknown
+                        | C::ServerNameMissing
+                        | C::ClientCertificateMissing
+                        | C::RequestUnfinished
+                        | C::TokenMissing
+                        | C::TokenMalformed
+                        | C::TokenExpired
+                )
+            )
     )
     .then_some(fault)
 }

@@ -266,7 +266,9 @@ async fn counts_the_drops_of_an_evicted_pair_without_its_addresses() {
     refuse(3);
     for mut map in open_hash_maps::<[u8; size_of::<tracer_common::DropKey>()], 8>("DROPS") {
         let own = map.keys().flatten().find(|key| key.ends_with(&target.octets()));
-        own.iter().for_each(|key| map.remove(key).expect("a removed pair"));
+        if let Some(key) = &own {
+            map.remove(key).expect("a removed pair");
+        }
     }
     refuse(2);
     let counts: Vec<_> = read_drop_counts(&mut trace).iter().map(|one| (one.between.is_some(), one.count)).collect();

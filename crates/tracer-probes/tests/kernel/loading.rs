@@ -113,7 +113,8 @@ async fn each_program_stays_far_below_the_verifiers_limit() {
         let info = std::fs::read_to_string(file.path()).ok()?;
         info.lines().find_map(|line| line.strip_prefix("verified_insns:")?.trim().parse::<u32>().ok())
     };
-    let counts: Vec<_> = std::fs::read_dir("/proc/self/fdinfo").expect("descriptors").flatten().filter_map(read_count).collect();
+    let counts: Vec<_> =
+        std::fs::read_dir("/proc/self/fdinfo").expect("descriptors").flatten().filter_map(read_count).collect();
     match counts.iter().max() {
         Some(&count) => assert!(count < 400_000, "the verifier needs {counts:?} instructions"),
         None => assert!(kernel_version() < (6, 1), "the kernel shows no count"),
