@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 use tracer_istio::net::Name;
 use tracer_text::read_json;
 
+/// The end of a line with the cause `GapsEvicted`.
+const EVICTED_GAPS_END: &str = r#","gaps_evicted":true}"#;
+
 /// A notice of loss with the time that lacks records. Older versions read it as any other notice.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Outage {
@@ -46,7 +49,8 @@ pub enum OutageCause {
     Stopped,
     /// The journal got records of gaps in this time, which the failure journal lacks. Only `FILE.state` has this cause.
     GapsWritten,
-    /// The failures of this time are still kept, but records of its gaps are not. `lost` counts one.
+    /// The failures of this time are still kept, but records of its gaps are not. `lost` counts one. For older readers,
+    /// it is written as `failures-unwritten` with the last key `"gaps_evicted":true`.
     GapsEvicted,
     /// The collector has not got records of this time.
     Unexported,
@@ -61,11 +65,21 @@ impl Outage {
     /// Returns `None` for any other line, also for a cause of a newer version.
     pub fn from_line(line: &[u8]) -> Option<Self> {
         let outage = read_json::<Self>(line).ok().filter(|outage| outage.version == VERSION)?;
-        Some(Self { since: outage.since.min(outage.time), ..outage })
+        let cause = if Self::is_line_of_evicted_gaps(line) { OutageCause::GapsEvicted } else { outage.cause };
+        Some(Self { since: outage.since.min(outage.time), cause, ..outage })
+    }
+
+    pub fn is_line_of_evicted_gaps(line: &[u8]) -> bool {
+        line.trim_ascii_end().ends_with(EVICTED_GAPS_END.as_bytes())
     }
 
     pub fn to_line(&self) -> JsonLine {
-        json_line(self)
+        if self.cause != OutageCause::GapsEvicted {
+            return json_line(self);
+        }
+        // Older readers ignore `since` unless they know the cause.
+        let line = json_line(&Self { cause: OutageCause::FailuresUnwritten, ..self.clone() });
+        format!("{}{EVICTED_GAPS_END}\n", line.trim_end_matches("}\n")).into()
     }
 
     /// Takes this for a time with records of gaps, and returns the part of it before a journal's `beginning`.

@@ -254,6 +254,9 @@ pub struct FactsStatus {
     /// The number of objects whose current version cannot be read. `null` from an older daemon.
     #[serde(default)]
     pub unreadable: Option<u64>,
+    /// When an unreadable object was last corrected or deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_unreadable: Option<Timestamp>,
     /// The number of objects with values that this version cannot read.
     #[serde(default)]
     pub partly_read: u64,

@@ -32,7 +32,7 @@ pub enum Retention {
     Flow,
     /// A record or notice which only shows that something was not seen.
     Gap,
-    /// A failure, a rejected flow, or a record that ends one of these.
+    /// A failure, a rejected flow, a record that ends one of these, or a notice that may stand for them.
     Failure,
 }
 
@@ -187,7 +187,8 @@ impl OutputRecord {
     pub fn retention(&self) -> Retention {
         match &self.content {
             OutputContent::Flow(record, _) => Retention::of(record),
-            OutputContent::Lost(..) | OutputContent::Shed(_) => Retention::Gap,
+            OutputContent::Shed(record) if !Shedding::new(record, self.epoch).may_hide_failures() => Retention::Gap,
+            OutputContent::Lost(..) | OutputContent::Shed(_) => Retention::Failure,
             OutputContent::Folded(..) | OutputContent::FromJournal(_) => Retention::Flow,
         }
     }

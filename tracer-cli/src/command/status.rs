@@ -170,6 +170,7 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
             heard_seconds,
             malformed,
             unreadable,
+            last_unreadable: _,
             partly_read,
             unread,
             commands,

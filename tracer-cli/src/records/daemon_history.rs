@@ -148,11 +148,11 @@ pub(super) fn check_state(status: &Status, TimeRange { since, until }: TimeRange
         let text = "sockets were not tracked since the daemon started, because the socket table was full";
         add(true, GapKind::SocketsUntracked, format!("{} {text}", status.untracked_sockets));
     }
-    found.extend(status.facts.iter().flat_map(check_facts));
+    found.extend(status.facts.iter().flat_map(|facts| check_facts(facts, since)));
     found
 }
 
-fn check_facts(facts: &FactsStatus) -> Vec<(bool, Gap)> {
+fn check_facts(facts: &FactsStatus, since: Timestamp) -> Vec<(bool, Gap)> {
     let FactsStatus { kind, synced, state, why, heard_seconds, malformed, unreadable, partly_read, unread, .. } = facts;
     let known = Kind::ALL.iter().copied().find(|known| known.name() == kind);
     let mut found = Vec::new();
@@ -178,6 +178,13 @@ fn check_facts(facts: &FactsStatus) -> Vec<(bool, Gap)> {
     let malformed = unreadable.unwrap_or(*malformed);
     if malformed > 0 {
         add(names_flows, format!("{malformed} unreadable objects were ignored"), see_status);
+    } else if let Some(last) = facts.last_unreadable.filter(|last| *last >= since) {
+        let end = round_up(last);
+        add(
+            names_flows,
+            format!("unreadable objects were ignored until {end:.0}"),
+            &format!("ask with --since {end:.0}"),
+        );
     }
     if let Some(first) = unread.first() {
         add(false, format!("{partly_read} objects with unknown values, such as {first}"), see_status);

@@ -1,15 +1,17 @@
 //! Finds the time for which a recording has only its failure journal. That file lacks the records of gaps, so it proves
-//! that nothing failed only if `FILE.state` shows that there were none.
+//! that nothing failed only if `FILE.state` shows that there were none. Older daemons wrote their gaps to both files.
 
 use super::journal_text::{is_failure_journal, open_journal_text, split_lines, unrotated};
 use super::outages::Outages;
 use super::source_state::NoticeOrigin;
+use super::time_spans::TimeRange;
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use tracer_api::{Outage, OutageCause};
+use tracer_recording::aggregate::LONGEST_DELAY;
 use tracer_recording::journal::{failure_journal, predecessor, state_file};
 use tracer_text::read_json;
 
@@ -17,12 +19,13 @@ use tracer_text::read_json;
 const SAMPLE_BYTES: u64 = 64 << 10;
 const SAMPLE_LINES: usize = 8;
 
-pub(super) fn find_evicted_gaps(paths: &[PathBuf]) -> Outages {
+/// `noticed` has the notices in the lines of the recording.
+pub(super) fn find_evicted_gaps(paths: &[PathBuf], noticed: &Outages) -> Outages {
     let to_journal =
         |path: &PathBuf| if is_failure_journal(path) { unrotated(path).with_extension("") } else { path.clone() };
     let mut outages = Outages::default();
     for journal in paths.iter().map(to_journal).collect::<BTreeSet<_>>() {
-        if let Some(outage) = find_in_journal(&journal, paths.contains(&journal)) {
+        if let Some(outage) = find_in_journal(&journal, paths.contains(&journal), noticed) {
             outages.add(outage);
         }
     }
@@ -30,15 +33,16 @@ pub(super) fn find_evicted_gaps(paths: &[PathBuf]) -> Outages {
 }
 
 /// Without `is_read`, only the failure journal is a part of the recording.
-fn find_in_journal(journal: &Path, is_read: bool) -> Option<Outage> {
+fn find_in_journal(journal: &Path, is_read: bool, noticed: &Outages) -> Option<Outage> {
     let first = read_first_lines(&failure_journal(journal)).into_iter().min_by_key(|line| line.time)?;
     let own = if is_read { read_first_lines(journal) } else { Vec::new() };
     if own.iter().any(|line| line.time <= first.time) {
         return None;
     }
-    let beginning = own.iter().map(|line| line.time).max().unwrap_or_else(tracer_system::clock::wall);
+    let latest = own.first().and_then(|line| line.time.checked_add(LONGEST_DELAY).ok()).unwrap_or(Timestamp::MAX);
+    let beginning = own.iter().map(|line| line.time.min(latest)).max().unwrap_or_else(tracer_system::clock::wall);
     let state: Vec<_> = split_lines(&read_sample(&state_file(journal))).filter_map(Outage::from_line).collect();
-    let gaps = if state.is_empty() {
+    let gaps = if state.is_empty() && noticed.has_evicted_gaps(&first.node, TimeRange::ALL) {
         Outage::new(OutageCause::GapsWritten, &first.node, first.time, Timestamp::MAX)
     } else {
         state.into_iter().find(|gaps| gaps.cause == OutageCause::GapsWritten && gaps.time >= first.time)?

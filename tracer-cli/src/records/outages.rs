@@ -44,6 +44,10 @@ impl Outages {
         self.len += usize::from(own.insert((since, time, records)));
     }
 
+    pub(super) fn has_evicted_gaps(&self, node: &str, range: TimeRange) -> bool {
+        self.join_in(range).any(|(own, cause, ..)| own == node && cause == OutageCause::GapsEvicted)
+    }
+
     pub(super) fn is_folding(&self, node: &str) -> bool {
         self.folding_nodes.contains(node)
     }

@@ -77,7 +77,7 @@ impl SourceState {
     pub(crate) fn add_line(&mut self, line: &SourceLine, range: TimeRange) {
         match &line.parsed {
             Ok(Line::Record(record)) => return self.add_record(record, range),
-            Ok(Line::Lost(loss)) if loss.is_zero() => {}
+            Ok(Line::Lost(loss)) if loss.is_zero() || Outage::is_line_of_evicted_gaps(line.text.as_bytes()) => {}
             Ok(Line::Lost(_) | Line::Shed(_)) => {
                 if let Ok(NoticeOrigin { time, node }) = read_json(line.text.as_bytes()) {
                     self.spans.add_notice(&node, time);
@@ -329,8 +329,11 @@ impl SourceState {
             && self.find_lack(source).is_none()
         {
             found.extend(find_empty_journals(paths).map(|gap| (true, gap)));
-            let evicted = find_evicted_gaps(paths);
-            let gaps = evicted.check(question.range).map(|(node, gap)| (node, true, gap));
+            let evicted = find_evicted_gaps(paths, &self.outages);
+            let gaps = evicted
+                .check(question.range)
+                .filter(|(node, _)| !self.outages.has_evicted_gaps(node, question.range))
+                .map(|(node, gap)| (node, true, gap));
             found.extend(merge_nodes(gaps, self.spans.nodes().nth(1).is_some()));
         }
         // A store sends only the records in the range, so there is no way to see how far back its data goes.

@@ -446,6 +446,7 @@ impl DaemonStatus {
                     heard_seconds: heard(kind),
                     malformed: state.unreadable.count_total(kind),
                     unreadable: Some(state.unreadable.count_current(kind)),
+                    last_unreadable: state.unreadable.last_removed(kind),
                     partly_read: known.map_or(0, |known| known.unread as u64),
                     unread: known.map(|known| known.unread_first.clone()).unwrap_or_default(),
                     commands: Vec::new(),

@@ -8,6 +8,7 @@
 //! A journal in a regular file has a second journal beside it, the failure journal. This gets a copy of the failures
 //! and rejected flows, so healthy traffic cannot rotate them away. It has a queue and a thread of its own.
 
+mod evicted_gaps;
 mod queue;
 mod search;
 mod state;
@@ -54,6 +55,10 @@ pub struct Journal {
     longest_verdict: Duration,
     counts: Arc<JournalCounts>,
     failures: Option<Box<Journal>>,
+    /// The counts of the failure journal, which stay here when it moves to its own thread.
+    failure_counts: Option<Arc<JournalCounts>>,
+    /// The latest notice of evicted gaps that the failure journal was given.
+    admitted_gaps: Option<Outage>,
 }
 
 /// Counts for the status and the metrics.
@@ -73,6 +78,8 @@ pub struct JournalCounts {
     gaps: Mutex<Option<Outage>>,
     /// The part of `gaps` that earlier daemons wrote.
     earlier_gaps: OnceLock<Outage>,
+    /// The notice of evicted gaps that a failure journal has yet to write.
+    evicted_gaps: Mutex<Option<Outage>>,
 }
 
 impl JournalCounts {
@@ -178,6 +185,8 @@ impl Journal {
             longest_verdict: VERDICT_MARGIN,
             counts: Arc::default(),
             failures: None,
+            failure_counts: None,
+            admitted_gaps: None,
         };
         journal.update_since();
         journal
@@ -191,7 +200,7 @@ impl Journal {
             .inspect_err(|error| warn!("{error}; failures are kept only as long as all other records"));
         let failures =
             failures.ok().map(|failures| Box::new(Self { cause: OutageCause::FailuresUnwritten, ..failures }));
-        Self { failures, ..self }
+        Self { failure_counts: failures.as_deref().map(Self::counts), failures, ..self }
     }
 
     /// Writes the notices that the previous daemon could not write, and takes over its state file. This daemon traces
@@ -203,6 +212,7 @@ impl Journal {
         for notice in notices {
             if notice.cause == OutageCause::GapsWritten {
                 self.counts.add_gaps(self.counts.earlier_gaps.get_or_init(|| notice).clone());
+                self.admitted_gaps = self.find_evicted_gaps();
                 continue;
             }
             warn!("the journal {} lacks records of the previous daemon from {:.0} on", self.target, notice.since);
@@ -291,8 +301,12 @@ impl Journal {
             },
         };
         let result = file.write(lines);
+        let has_deleted = std::mem::take(&mut file.has_deleted);
         if std::mem::take(&mut file.has_rotated) {
             self.update_since();
+        }
+        if has_deleted {
+            self.admit_evicted_gaps();
         }
         Ok(match result {
             Ok(()) => (lines.len(), None),
@@ -302,6 +316,10 @@ impl Journal {
 
     /// If records were lost, tries to write their notice.
     fn write_notice(&mut self) -> Result<(), StdoutClosed> {
+        let evicted = self.counts.evicted_gaps.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(notice) = evicted {
+            self.write_or_keep(&notice);
+        }
         if let Some(outage) = self.counts.unwritten()
             && let (_, None) = self.write_some(&[outage.to_line()])?
         {
@@ -414,6 +432,8 @@ struct RotatingFile {
     is_torn: bool,
     /// Whether the file was rotated since its owner last cleared this field.
     has_rotated: bool,
+    /// Whether such a rotation has replaced an older file.
+    has_deleted: bool,
     batch: Vec<u8>,
 }
 
@@ -431,7 +451,17 @@ impl RotatingFile {
         let is_regular = meta.is_file();
         let len = if is_regular { meta.len() } else { 0 };
         let is_torn = len > 0 && last_byte(&path)? != b'\n';
-        Ok(Self { path, file, len, limit, is_regular, is_torn, has_rotated: false, batch: Vec::new() })
+        Ok(Self {
+            path,
+            file,
+            len,
+            limit,
+            is_regular,
+            is_torn,
+            has_rotated: false,
+            has_deleted: false,
+            batch: Vec::new(),
+        })
     }
 
     fn write(&mut self, lines: &[JsonLine]) -> Result<(), PartialWrite> {
@@ -474,6 +504,7 @@ impl RotatingFile {
     fn rotate(&mut self) -> io::Result<()> {
         // The new file gets the mode of the old file, so that the same users can read it.
         let mode = self.file.metadata()?.permissions().mode() & 0o777;
+        self.has_deleted |= predecessor(&self.path).exists();
         match fs::rename(&self.path, predecessor(&self.path)) {
             // Another program has removed the file.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -47,6 +47,8 @@ fn a_month_leaves_memory_series_and_answers_as_on_the_first_day() {
         connections.push(report.connections);
     }
     assert_eq!(connections.get(30), connections.last(), "{connections:?}");
+    assert!(!young.pipeline.admits_evicted_gaps());
+    assert!(old.pipeline.admits_evicted_gaps());
 
     for ((part, before, _), (_, after, allowance)) in young.pipeline.measure().into_iter().zip(old.pipeline.measure()) {
         println!("{part}: {before} bytes after a day, {after} after {DAYS} days");

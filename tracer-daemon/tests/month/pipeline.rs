@@ -6,7 +6,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tracer_api::{Origin, SearchTexts};
+use tracer_api::{Origin, Outage, SearchTexts};
 use tracer_daemon::sink::RecordHub;
 use tracer_daemon::sink::metrics::{self, Exposition, ExpositionFormat, FlowMetrics, MetricsOptions};
 use tracer_engine::record::Record;
@@ -148,6 +148,12 @@ impl Pipeline {
             connections: inventory.len(),
             example_job,
         }
+    }
+
+    /// Returns whether a search from the first day has a notice of evicted gaps.
+    pub(crate) fn admits_evicted_gaps(&self) -> bool {
+        let found = self.hub.search(self.origin.started, &SearchTexts::default(), false).0.next_chunk(usize::MAX);
+        found.split(|byte| *byte == b'\n').any(Outage::is_line_of_evicted_gaps)
     }
 
     /// Returns the bytes of each part, and by how many it may grow after the first day.

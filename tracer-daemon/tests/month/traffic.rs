@@ -59,7 +59,7 @@ impl SimulatedNode {
                 0 => self.roll_out(),
                 1 => self.run_preview(day),
                 2 => self.lose_close(),
-                _ => self.emit(self.pool[0].client, SocketChange::StatusUnknown),
+                _ => self.miss_statuses(),
             }
             self.wait(1);
         }
@@ -120,6 +120,14 @@ impl SimulatedNode {
         self.send(|at| Input::Lost { at, count: 1 });
         self.wait(300);
         self.lab.wire.vanish(&connection);
+    }
+
+    /// Causes two records of gaps, so that a month has more of them than their backlog.
+    fn miss_statuses(&mut self) {
+        for _ in 0..2 {
+            self.emit(self.pool[0].client, SocketChange::StatusUnknown);
+            self.wait(90);
+        }
     }
 
     fn play_incident(&mut self) {

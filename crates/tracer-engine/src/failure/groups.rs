@@ -1,7 +1,7 @@
 //! Collects equal signs for a second, so that a flood of failures costs one judgement and one record per second.
 
 use super::sign::{Sighting, Sign, Vantage};
-use crate::socket::{Close, FinSender, Payload, Reset, SocketEvent, Stall};
+use crate::socket::{AnswerError, Close, FinSender, Payload, Reset, SocketEvent, Stall};
 use rustc_hash::FxHashMap;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr};
@@ -37,6 +37,8 @@ pub(crate) struct Group {
 enum SignKind {
     Gap,
     Doubtful,
+    /// A doubtful reply. It ends as a failure or a gap, whereas a doubtful close may get no record.
+    UnreadReply,
     Failure,
 }
 
@@ -51,7 +53,7 @@ pub(super) struct GroupTable {
     /// The number of collecting groups of each network namespace and kind, and the newest of them.
     by_netns: FxHashMap<(NetNs, SignKind), (usize, GroupId)>,
     /// The number of groups of each `SignKind`.
-    sizes: [usize; 3],
+    sizes: [usize; 4],
     /// The sockets whose stall is in a group, with the start of the stall and the latest news of it.
     hanging: FxHashMap<Cookie, (Ktime, Stall)>,
     /// The groups whose first failure is a stall, by the socket of that failure.
@@ -78,6 +80,7 @@ impl SignKind {
     fn of(seen: &Sighting) -> Self {
         match seen.sign {
             Sign::Unknown(_) => Self::Gap,
+            Sign::Answer(AnswerError::UnreadReply(_)) if seen.is_doubtful() => Self::UnreadReply,
             _ if seen.is_doubtful() => Self::Doubtful,
             _ => Self::Failure,
         }

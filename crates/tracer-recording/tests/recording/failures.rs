@@ -4,7 +4,8 @@ use crate::sample::{application_error, epoch, failure, gap, healthy, key, origin
 use jiff::Timestamp;
 use std::sync::Arc;
 use std::time::Duration;
-use tracer_engine::record::{FlowRecord, Reporter};
+use tracer_engine::record::{FlowRecord, Reporter, ShedRecord};
+use tracer_engine::socket::ShedCounts;
 use tracer_istio::net::{Endpoint, Ktime};
 use tracer_istio::verdict::{CandidateReason, Class, Reason};
 use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes};
@@ -108,4 +109,14 @@ fn a_service_that_istiod_must_push_again_gets_a_new_label() {
         fix.commands,
         [r#"kubectl label service db --namespace shop --overwrite mesh-tracer/pushed="$(date +%s)""#]
     );
+}
+
+#[test]
+fn a_shed_notice_is_kept_apart_if_it_may_hide_failures() {
+    for (error_answers, is_kept) in [(0, false), (1, true)] {
+        let FlowRecord { at, client, .. } = healthy();
+        let counts = ShedCounts { connects: 9, error_answers, ..ShedCounts::default() };
+        let shed = ShedRecord { at, since: at, ip: client.ip, owner: client.identity, counts, hides_peers: false };
+        assert_eq!(OutputRecord::from_shed(Box::new(shed), &origin(), epoch()).is_kept_apart(), is_kept);
+    }
 }

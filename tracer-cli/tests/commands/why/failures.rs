@@ -224,7 +224,7 @@ fn a_time_with_only_the_failure_journal_is_clear_only_if_it_had_no_gaps() {
         (with_gaps(50, 390), 320, false),
         (with_gaps(50, 60), 70, false),
         (with_gaps(350, 390), 20, false),
-        (vec![], 20, true),
+        (vec![], 20, false),
     ] {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("flows.jsonl");
@@ -244,11 +244,31 @@ fn a_time_with_only_the_failure_journal_is_clear_only_if_it_had_no_gaps() {
 }
 
 #[test]
+fn a_notice_of_evicted_gaps_needs_no_state_and_ends_soon_after_the_journal_begins() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("flows.jsonl");
+    fs::write(&path, join_lines(&[300, 1500, 3000].map(|second| record(&Flow { second, ..ROUTED })))).unwrap();
+    let notice = outage("failures-unwritten", 50, 300, 1).replace(r#""}"#, r#"","gaps_evicted":true}"#);
+    fs::write(dir.path().join("flows.jsonl.failures"), join_lines(&[failure(&RACE, 1, |_| ()), notice])).unwrap();
+    for (since, wanted) in [(20, 1), (1000, 0)] {
+        let gaps = answer(&why(&path, &["-o", "json", "--since", &time(since)]))["gaps"].to_string();
+        assert_eq!(gaps.matches("the failures are kept").count(), wanted, "{gaps}");
+    }
+}
+
+#[test]
 fn a_loss_of_a_daemon_is_a_gap_only_of_its_own_time() {
     let facts = |unreadable: Value| json!([{"kind": "Pod", "objects": 3, "synced": true, "age_seconds": 9, "malformed": 5, "unreadable": unreadable}]);
+    let corrected = |second| {
+        let mut facts = facts(json!(0));
+        facts[0]["last_unreadable"] = json!(time(second));
+        facts
+    };
     // The question is about the seconds 10 to 40, and the daemon's clock shows 100.
     for (key, value, notice, wanted) in [
         ("facts", facts(json!(0)), None, None),
+        ("facts", corrected(9), None, None),
+        ("facts", corrected(10), None, Some("facts")),
         ("facts", facts(json!(1)), None, Some("facts")),
         ("facts", facts(Value::Null), None, Some("facts")),
         ("behind_seconds", json!(9), None, None),

@@ -1,8 +1,10 @@
-//! The objects that the daemon cannot read. Each is a gap only until it is corrected or deleted.
+//! The objects that the daemon cannot read. Each is a gap of the time until it is corrected or deleted.
 
+use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use tracer_istio::mesh::facts::Kind;
 use tracer_objects::{ClusterEvent, ObjectKind, ObjectRef, Relist};
+use tracer_system::clock;
 
 /// The number of objects of each kind whose names are kept. Further ones count until the daemon restarts.
 const MAX_NAMED: usize = 1024;
@@ -16,6 +18,7 @@ struct UnreadableKind {
     has_unnamed: bool,
     /// How often the API server has sent such an object.
     total: u64,
+    last_removed: Option<Timestamp>,
 }
 
 impl UnreadableObjects {
@@ -58,15 +61,25 @@ impl UnreadableObjects {
         self.0.get(&kind).map_or(0, |own| own.named.len() as u64 + u64::from(own.has_unnamed))
     }
 
+    pub(super) fn last_removed(&self, kind: Kind) -> Option<Timestamp> {
+        self.0.get(&kind)?.last_removed
+    }
+
     fn remove(&mut self, object: &ObjectRef) {
-        if let Some(own) = self.0.get_mut(&object.kind.fact_kind()) {
-            own.named.remove(object);
+        if let Some(own) = self.0.get_mut(&object.kind.fact_kind())
+            && own.named.remove(object)
+        {
+            own.last_removed = Some(clock::wall());
         }
     }
 
     fn remove_if(&mut self, kind: ObjectKind, is_gone: impl Fn(&ObjectRef) -> bool) {
         if let Some(own) = self.0.get_mut(&kind.fact_kind()) {
+            let before = own.named.len();
             own.named.retain(|object| object.kind != kind || !is_gone(object));
+            if own.named.len() < before {
+                own.last_removed = Some(clock::wall());
+            }
         }
     }
 }
@@ -86,8 +99,11 @@ mod tests {
         for number in [1, 1, 2] {
             objects.add(pod(number));
         }
-        objects.note_event(&ClusterEvent::deleted(pod(1)));
+        objects.note_event(&ClusterEvent::deleted(pod(3)));
         objects.note_relist(&empty("other"));
+        assert_eq!(objects.last_removed(Kind::Pod), None);
+        objects.note_event(&ClusterEvent::deleted(pod(1)));
+        assert!(objects.last_removed(Kind::Pod).is_some());
         assert_eq!(objects.count_current(Kind::Pod), 1);
         objects.note_relist(&empty("shop"));
         assert_eq!((objects.count_current(Kind::Pod), objects.count_total(Kind::Pod)), (0, 3));

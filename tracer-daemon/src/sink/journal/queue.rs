@@ -38,24 +38,27 @@ impl Journal {
     /// Starts a thread that writes until the queue is dropped. The thread calls `on_closed` if the reader of stdout
     /// closes the pipe. It ends after the thread of the failure journal.
     pub fn start(mut self, on_closed: impl FnOnce() + Send + 'static) -> io::Result<(JournalQueue, JoinHandle<()>)> {
-        let failures = self.failures.take().map(|journal| journal.spawn("failures", |_| ())).transpose()?;
+        let failures =
+            self.failures.take().map(|journal| journal.spawn("failures", |journal, _| journal)).transpose()?;
         let (failures, failures_thread) = failures.unzip();
-        let (queue, thread) = self.spawn("journal", move |ended| {
+        let (queue, thread) = self.spawn("journal", move |_, ended| {
             if ended == Err(StdoutClosed) {
                 on_closed();
             }
-            if let Some(Err(panic)) = failures_thread.map(JoinHandle::join) {
-                std::panic::resume_unwind(panic);
+            if let Some(thread) = failures_thread {
+                let mut failures = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+                // The last rotation may have come after the end of that thread. Only stdout returns an error.
+                let _ = failures.write_notice();
             }
         })?;
         Ok((JournalQueue { failures: failures.map(Box::new), ..queue }, thread))
     }
 
-    fn spawn(
-        self,
+    fn spawn<T: Send + 'static>(
+        mut self,
         name: &str,
-        on_end: impl FnOnce(Result<(), StdoutClosed>) + Send + 'static,
-    ) -> io::Result<(JournalQueue, JoinHandle<()>)> {
+        on_end: impl FnOnce(Self, Result<(), StdoutClosed>) -> T + Send + 'static,
+    ) -> io::Result<(JournalQueue, JoinHandle<T>)> {
         let (sender, receiver) = SinkQueue::new();
         let queue = JournalQueue {
             sender,
@@ -65,8 +68,10 @@ impl Journal {
             next_report: Ktime(0),
             failures: None,
         };
-        let thread =
-            thread::Builder::new().name(name.to_owned()).spawn(move || on_end(write_batches(self, &receiver)))?;
+        let thread = thread::Builder::new().name(name.to_owned()).spawn(move || {
+            let ended = write_batches(&mut self, &receiver);
+            on_end(self, ended)
+        })?;
         Ok((queue, thread))
     }
 }
@@ -123,7 +128,7 @@ impl JournalQueue {
     }
 }
 
-fn write_batches(mut journal: Journal, receiver: &Receiver<Queued<Arc<OutputRecord>>>) -> Result<(), StdoutClosed> {
+fn write_batches(journal: &mut Journal, receiver: &Receiver<Queued<Arc<OutputRecord>>>) -> Result<(), StdoutClosed> {
     let mut batch = Vec::with_capacity(BATCH);
     loop {
         let first = receiver.recv_timeout(STATE_INTERVAL);

@@ -158,7 +158,8 @@ impl RecordSearch {
             match (file, backlog.get(*returned)) {
                 (Some(file), next) if next.is_none_or(|next| time_of(&file.line) <= time_of(next.as_bytes())) => {
                     let is_in_backlog = backlog.binary_search_by(|line| line.as_bytes().cmp(&file.line)).is_ok();
-                    if !is_in_backlog && !seen.is_copy(&file.line) {
+                    // The hub adds its own notice of evicted gaps, because it may still have them in memory.
+                    if !is_in_backlog && !Outage::is_line_of_evicted_gaps(&file.line) && !seen.is_copy(&file.line) {
                         add_cleaned(&mut chunk, &file.line);
                     }
                     file.line.clear();
@@ -288,7 +289,12 @@ fn sample_times(file: &File, place: u64) -> io::Result<Vec<Timestamp>> {
     let mut sample = vec![0; SAMPLE as usize];
     let length = file.read_at(&mut sample, place)?;
     let parse = |line| str::from_utf8(split_time(line)?.0).ok()?.parse().ok();
-    Ok(sample[..length].split(|byte| *byte == b'\n').filter_map(parse).collect())
+    // A notice of evicted gaps is far older than the lines around it.
+    Ok(sample[..length]
+        .split(|byte| *byte == b'\n')
+        .filter(|line| !Outage::is_line_of_evicted_gaps(line))
+        .filter_map(parse)
+        .collect())
 }
 
 pub(super) fn is_regular(path: &Path) -> bool {

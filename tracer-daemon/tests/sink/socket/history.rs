@@ -121,9 +121,12 @@ fn gaps_evict_no_failure_and_their_own_eviction_is_admitted() {
     in_memory.publish(&records);
     assert_eq!(
         search_gaps(&in_memory, 0),
-        (1, vec![(gap().failure.map(|own| epoch().at(own.since)).unwrap(), time(1050))])
+        (1, vec![(gap().failure.map(|own| epoch().at(own.since)).unwrap(), time(952))])
     );
-    assert_eq!(search_gaps(&in_memory, 1051), (0, vec![]));
+    assert_eq!(search_gaps(&in_memory, 953), (0, vec![]));
+    let sent = in_memory.search(time(0), &SearchTexts::default(), false).0.next_chunk(usize::MAX);
+    let for_older_readers = r#""cause":"failures-unwritten","gaps_evicted":true}"#;
+    assert!(String::from_utf8(sent).unwrap().contains(for_older_readers));
 
     let run = |records: &[Arc<OutputRecord>], second| {
         let (mut journal, hub) = open(&path, SMALL);
@@ -137,11 +140,15 @@ fn gaps_evict_no_failure_and_their_own_eviction_is_admitted() {
         hub
     };
     run(&records, 0);
-    assert_eq!(fs::read_to_string(failure_journal(&path)).unwrap().lines().count(), 1);
+    let kept = fs::read_to_string(failure_journal(&path)).unwrap();
+    let (notices, others): (Vec<_>, Vec<_>) = kept.lines().partition(|line| line.ends_with(for_older_readers));
+    assert_eq!(others.len(), 99, "the failure and the notices of lost events");
+    let admitted = Outage::from_line(notices.last().unwrap().as_bytes()).unwrap();
     for _restart in 0..2 {
         let hub = run(&[], 3001);
         let (failures, missing) = search_gaps(&hub, 0);
         assert_eq!((failures, Some(missing[0].1)), (1, hub.journal().journal_since()));
+        assert_eq!(missing, [(admitted.since, admitted.time)]);
         assert_eq!(search_gaps(&hub, 2990), (0, vec![]));
         assert!(fs::read_to_string(state_file(&path)).unwrap().contains("gaps-written"));
     }

@@ -1,11 +1,14 @@
 //! The statuses of gRPC that an application sends, and those that cannot be read.
 
-use super::{CLIENT, PLAIN, PLAIN_SERVER, SECOND, SERVER, Scene, candidates, count};
+use super::{CLIENT, PLAIN, PLAIN_SERVER, SECOND, SERVER, Scene, UNANSWERED, candidates, count};
 use crate::lab::{Cluster, endpoint, key};
 use crate::wire::{Connection, Sender, payloads};
 use tracer_engine::Input;
 use tracer_engine::record::FlowRecord;
-use tracer_engine::socket::{Answer, AnswerError, ConnectError, Direction, Millis, Payload, ReplyForm, SocketChange};
+use tracer_engine::socket::{
+    Answer, AnswerError, ConnectError, Dialogue, Direction, Millis, Payload, Protocol, ReplyForm, SocketChange, Wait,
+    WaitStage,
+};
 use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::{Attribute, AttributeMatch, AuthorizationRule, Delta, Fact, Kind};
 use tracer_istio::verdict::{Reason, Symptom};
@@ -174,4 +177,25 @@ fn the_refusal_behind_an_unread_reply_counts_for_no_remote_client() {
         let clients: Vec<_> = records.iter().filter(|own| !is_gap(own)).map(|own| own.client.ip.to_string()).collect();
         assert_eq!(clients, [expected], "{form:?}");
     }
+}
+
+#[test]
+fn healthy_closes_take_no_group_from_an_unread_reply() {
+    let mut scene = Scene::new();
+    let (app, _) = scene.kept_alive_call();
+    let open = |port| {
+        let mut other = scene.lab.connect_captured(CLIENT, &format!("10.244.1.31:{port}"));
+        scene.lab.wire.send(&mut other, Sender::Client, &payloads::http("old"));
+        scene.lab.wire.send(&mut other, Sender::Server, &payloads::app_response(200));
+        other
+    };
+    let others: Vec<_> = (1000..1100).map(open).collect();
+    scene.lab.wire.advance(200 * SECOND);
+    let dialogue = Dialogue { protocol: Protocol::Opaque, turn_bytes: 100, ..UNANSWERED };
+    for other in &others {
+        let left = Wait { stage: WaitStage::GivenUp, requests: 1, waited: Millis(30_000), is_read: None, dialogue };
+        scene.emit(other.client, SocketChange::Waited(left));
+    }
+    reply(&mut scene, &app, ReplyForm::Own);
+    assert!(scene.failures(&[CLIENT]).iter().any(is_gap));
 }
