@@ -153,7 +153,7 @@ impl SimulatedNode {
         let Some(Fact::Pod(pod)) = cluster.facts.pop() else { panic!("no pod") };
         self.pods += 1;
         let (uid, cgroup) = (format!("uid-{}", self.pods), CgroupId(self.pods.into()));
-        let pod = Pod { uid: PodUid::from(&*uid), created: Timestamp(self.pods.into()), ..pod };
+        let pod = Pod { uid: PodUid::from(&*uid), created: Timestamp(self.pods), ..pod };
         self.change(Delta::Upsert(Box::new(Fact::Pod(pod))));
         self.cgroups.insert(netns, cgroup);
         self.send(|at| Input::CgroupOwner(CgroupOwner { at, cgroup, pod: Some(uid.into()) }));
