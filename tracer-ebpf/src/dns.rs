@@ -28,7 +28,7 @@ use crate::kernel_structs::{read_netns_at, read_original_destination, read_proxy
 use crate::packet::socket_state;
 use crate::ring::{atomic_add, now};
 use crate::{is_idle, scope};
-use message::{Message, Transport};
+use message::{Message, Transport, hide};
 
 /// The misses, and the successes that follow them. The daemon sets the size of this map and of the next five.
 #[map]
@@ -119,6 +119,7 @@ pub fn dns_sent(ctx: SkBuffContext) -> i32 {
         && let Some(transport) = Transport::parse(&ctx)
         && is_dns_port(transport.destination_port)
     {
+        let transport = transport.hide_kind();
         visit_messages(&ctx, transport, false, |message| note_question(&ctx, transport, message));
     }
     PASS
@@ -131,6 +132,7 @@ pub fn dns_received(ctx: SkBuffContext) -> i32 {
     }
     let Some(transport) = Transport::parse(&ctx) else { return PASS };
     if is_dns_port(transport.source_port) {
+        let transport = transport.hide_kind();
         visit_messages(&ctx, transport, true, |message| note_answer(&ctx, transport, message));
     } else if is_server_port(transport.destination_port) && transport.source_port != MDNS_PORT {
         note_server(&ctx, transport);
@@ -155,6 +157,7 @@ fn visit_messages(ctx: &SkBuffContext, transport: Transport, is_answer: bool, vi
     for _ in 0..MAX_MESSAGES {
         let found = if transport.is_tcp { Message::find_in_stream(ctx, at, is_answer) } else { Some((at, ctx.len())) };
         let Some((start, end)) = found else { return };
+        let (start, end) = (hide(start), hide(end));
         if let Some(message) = Message::parse(ctx, start).filter(|message| message.is_answer == is_answer) {
             visit(&message);
         }

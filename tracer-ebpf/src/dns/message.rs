@@ -92,6 +92,13 @@ impl Transport {
         (is_tcp || protocol == UDP).then_some(Self { source_port, destination_port, is_tcp, is_ipv6, header })
     }
 
+    /// Lets the verifier check what follows once, instead of once for each kind of packet.
+    #[inline(always)]
+    pub fn hide_kind(self) -> Self {
+        let hide_flag = |flag: bool| hide(flag.into()) & 1 != 0;
+        Self { is_tcp: hide_flag(self.is_tcp), is_ipv6: hide_flag(self.is_ipv6), header: hide(self.header), ..self }
+    }
+
     /// Returns the source and the destination address, each as two words in memory order.
     #[inline(always)]
     pub fn addresses(self, ctx: &SkBuffContext) -> Option<[[u64; 2]; 2]> {
@@ -147,7 +154,7 @@ impl Message {
             is_truncated: header[2] & 2 != 0,
             records: u16::from_be_bytes([header[6], header[7]]),
             code: header[3] & 0xf,
-            family,
+            family: hide(family) & 1,
             name_hash,
             label_hash,
             name_offset,
@@ -213,7 +220,7 @@ impl Message {
 /// Hides a value from LLVM, which would turn a mask into a branch, and from the verifier, which would check the rest
 /// of the program once for each of its ranges. The verifier forgets what is stored in the upper half of a word.
 #[inline(always)]
-fn hide(value: u32) -> u32 {
+pub fn hide(value: u32) -> u32 {
     let mut word = MaybeUninit::<u64>::uninit();
     // SAFETY: both halves of a local variable. Writing the whole keeps LLVM from splitting it.
     unsafe {
