@@ -390,7 +390,7 @@ fn rule_out_failed_connects(
 }
 
 fn name_sure_denial(pass: &mut Pass<'_>, flow: &FlowView<'_>, result: &mut Classification) -> ControlFlow<Next> {
-    result.name_sure_denial(pass.index, flow, pass.now);
+    result.name_sure_denial(pass.index, flow);
     Continue(())
 }
 

@@ -184,8 +184,9 @@ impl Classification {
         let server = called_party(index, server, server_owner, self.service.take());
         let assumption = find_assumption(index, &client, &server);
         let may_count_as_success = !matches!(self.verdict.class, Class::Rejected | Class::Undetermined);
-        let no_success_line =
-            success::doubt_success(flow, self.has_error_answer, root_kind(flow)).filter(|_| may_count_as_success);
+        let is_open_error = self.verdict.class == Class::Undetermined && self.has_error_answer;
+        let no_success_line = success::doubt_success(flow, self.has_error_answer, root_kind(flow))
+            .filter(|_| may_count_as_success || is_open_error);
         self.evidence.extend(no_success_line);
         self.evidence.extend(inferred_port_line);
         self.evidence.extend(unseen_pod_line);

@@ -1,19 +1,18 @@
 //! A sidecar on another node closes a TCP connection alike if a policy denies it and if its application does not listen.
 
 use super::Classification;
+use super::late_facts::lookup_time;
 use crate::evidence::was_closed_by_client;
 use crate::flow::FlowView;
 use crate::record::{EvidenceKind, EvidenceLine, LegKind};
-use std::sync::Arc;
 use tracer_istio::mesh::index::Index;
-use tracer_istio::net::Ktime;
 use tracer_istio::verdict::{Class, Reason};
 use tracer_istio::walk::outcome::{Call, ClientBytes, Component};
 use tracer_istio::walk::walk_mesh;
 
 impl Classification {
     /// Names the denial if the policies deny the connection at every endpoint. It then fails whatever the application does.
-    pub(crate) fn name_sure_denial(&mut self, index: &Index, flow: &FlowView<'_>, at: Ktime) {
+    pub(crate) fn name_sure_denial(&mut self, index: &Index, flow: &FlowView<'_>) {
         let reasons = || self.verdict.candidates.iter().map(|candidate| candidate.reason);
         let is_closed =
             flow.root.client.as_ref().is_some_and(|own| own.closed.is_some() && !was_closed_by_client(flow.root, own));
@@ -27,7 +26,9 @@ impl Classification {
         // The path and the headers of an HTTP request are unknown.
         let is_stream = |call: &&Call| !matches!(call.sends, ClientBytes::Http { .. } | ClientBytes::Unknown);
         let Some(call) = self.only_call().filter(|call| is_open && is_stream(call)) else { return };
-        let outcomes = walk_mesh(index, &Call { request: Some(Arc::default()), ..call.clone() }, at);
+        let mut call = call.clone();
+        call.circumstances.any_request = true;
+        let outcomes = walk_mesh(index, &call, lookup_time(index, flow));
         if !outcomes.is_empty() && outcomes.iter().all(|outcome| outcome.reason == Reason::AuthorizationDenied) {
             (self.verdict.reason, self.verdict.candidates) = (Some(Reason::AuthorizationDenied), Vec::new());
             (self.verdict.class, self.ended_at) = (Class::Rejected, Some(Component::DestinationProxy));

@@ -125,17 +125,19 @@ impl StrayClients {
             // Scanners know only the address, so they are the majority at every idle gateway.
             return fault.map(|_| !is_common || visit.backends.is_empty() && !whole.has_served_address);
         }
-        let is_of_other_client =
-            |own: &GatewayCall| own.fault.is_some() && own.host == host && own.client != call.client;
-        // A node's address can stand for any number of clients.
-        let mut is_outage = is_common
-            && (is_from_node || !visit.backends.is_empty() || whole.calls.iter().any(is_of_other_client))
-            || fault.is_some() && whole.is_failing_across_hosts(&call);
+        // One address can be a load balancer's, so a single client can be the majority.
+        let mut is_outage = is_common || fault.is_some() && whole.is_failing_across_hosts(&call);
+        let is_gateway_failing = whole.failing_since.is_some();
         let (key, is_configured) = (key_of(host.clone()), self.configured.contains_key(&host));
         if !is_configured && let Some(entry) = self.find_suffix_entry(&host) {
             let history = find_or_add(&mut self.own, key_of(entry))?;
             history.add(&call, count);
-            is_outage |= is_common || fault.is_some() && history.has_outage(&call);
+            // If routes name every real host, only made-up hosts reach this history.
+            let has_users = is_gateway_failing
+                || !visit.backends.is_empty()
+                || history.worked.is_some()
+                || history.count_clients(now, |own| own.fault.is_some()) >= MIN_CLIENTS_ACROSS_HOSTS;
+            is_outage |= fault.is_some() && has_users && history.has_outage(&call);
         }
         let history = if is_configured || self.own.contains_key(&key) {
             find_or_add(&mut self.own, key)?
@@ -146,7 +148,7 @@ impl StrayClients {
         };
         history.add(&call, count);
         let is_ours = is_configured || history.worked.is_some_and(|at| now.since(at) < HOST_LIFETIME);
-        fault.map(|_| !(is_outage || is_common || is_ours && history.has_outage(&call)))
+        fault.map(|_| !(is_outage || is_ours && history.has_outage(&call)))
     }
 
     /// Returns the longest configured `*.suffix` that matches the host.

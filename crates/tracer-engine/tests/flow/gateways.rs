@@ -367,7 +367,7 @@ fn tells_stray_clients_from_an_outage() {
         ("a pod of ours", &[(1, SHOP, MANY), (0, SHOP, "-")], "O"),
         ("one client's burst", &[(1, SHOP, "+"), (2, SHOP, "+"), (3, SHOP, "------")], "ssssss"),
         ("most users behind a load balancer", &[(1, SHOP, "+--+--+--")], "ssOOOO"),
-        ("all users since before the start", &[(1, SHOP, "--"), (2, SHOP, "--")], "ssOO"),
+        ("all users since before the start", &[(1, SHOP, "----")], "ssOO"),
         ("a load balancer beside health checks", &[(1, SHOP, "+"), (2, SHOP, "+"), (3, SHOP, "+----")], "ssOO"),
         (
             "a majority that lasts",
@@ -389,14 +389,15 @@ fn counts_failures_across_hosts_by_their_wildcard_or_their_addresses() {
     for (what, calls, expected) in [
         (
             "a wildcard",
-            &[BUSY, (1, "a.shop.example", "-"), (1, "b.shop.example", "-"), (1, "c.d.shop.example", "-")][..],
+            &[BUSY, (1, "a.shop.example", "-"), (2, "b.shop.example", "-"), (3, "c.d.shop.example", "-")][..],
             "ssO",
         ),
         ("a working wildcard", &[(9, "a.shop.example", "++++++++"), (1, "b.shop.example", "---")], "sss"),
         ("another suffix", &[BUSY, (1, "a.myshop.example", "---")], "sss"),
         ("many hosts and addresses", &[(1, "a.example", "-"), (2, "b.example", "-"), (3, "c.example", "-")], "ssO"),
         ("a scan of many hosts", &[(1, "a.example", "-"), (1, "b.example", "-"), (1, "c.example", "-")], "sss"),
-        ("a scan of one host", &[(1, "shop.example", "+"), (1, "other.example", "------")], "ssssss"),
+        ("a scan of one host", &[BUSY, (1, "other.example", "------")], "ssssss"),
+        ("a removed host behind a load balancer", &[(1, "shop.example", "+"), (1, "other.example", "----")], "ssOO"),
         ("the users of a removed host", &[(1, "other.example", "--"), (2, "other.example", "--")], "ssOO"),
     ] {
         let mut cluster = cluster_with_routes("HTTP");

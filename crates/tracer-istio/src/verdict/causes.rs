@@ -373,7 +373,7 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "The client looked up a name that is no Service of this cluster, and DNS has no address for it."
         "Check the name's spelling; for a private zone, check that the cluster's DNS forwards it to a server that has it.",
     DnsNameNotFound / SearchEndedEarly:
-        "A domain of the client's search path gave an answer without an address instead of NXDOMAIN. The resolver stopped there, as musl does on Alpine, and never asked for the name itself."
+        "A domain of the client's search path gave an answer without an address instead of NXDOMAIN, so the resolver stopped there, as musl does on Alpine, and never asked for the name itself."
         "End the name with a dot, or set `ndots` in the pod's `dnsConfig` to the number of dots in the name, with which musl searches only for names with fewer dots; or let that domain's server answer NXDOMAIN.",
     DnsNoAnswer / PolicyEgress:
         "The client's DNS questions got no answer, and the NetworkPolicies that isolate it for egress do not admit them."

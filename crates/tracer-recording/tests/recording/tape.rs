@@ -204,8 +204,8 @@ fn refuses_files_that_are_not_tapes() {
         assert!(open_error(text.as_bytes()).starts_with("not a tape written by `run --tape`"), "{text}");
     }
     assert_eq!(
-        open_error(b"{\"mesh_tracer_tape\":6,\"everything\":\"else\"}\n"),
-        "cannot read tape format 6, because this version knows only formats up to 5; use the mesh-tracer that wrote it"
+        open_error(b"{\"mesh_tracer_tape\":7,\"everything\":\"else\"}\n"),
+        "cannot read tape format 7, because this version knows only formats up to 6; use the mesh-tracer that wrote it"
     );
 }
 
@@ -214,7 +214,7 @@ fn the_first_line_describes_the_tape() {
     let tape = zstd::decode_all(&*tape(&[])).expect("a whole frame");
     let first = tape.split(|byte| *byte == b'\n').next().expect("a first line");
     let expected = format!(
-        "{{\"mesh_tracer_tape\":5,\"recorded_by\":\"mesh-tracer {}\",\"kernel\":\"6.18.0\",\"node\":\"n1\",\"boot\":\
+        "{{\"mesh_tracer_tape\":6,\"recorded_by\":\"mesh-tracer {}\",\"kernel\":\"6.18.0\",\"node\":\"n1\",\"boot\":\
          \"2026-11-23T10:00:00.123456789Z\",\"started\":\"2026-11-23T11:00:00Z\",\"attached_ns\":3603000000000,\
          \"first_bytes\":false,\"istio_namespace\":\"mesh\",\"revisions\":[\"canary\"],\
          \"verdict_deadline_ms\":2000,\"stall_deadline_ms\":5500,\"stall_deadline_ns\":5500250000,\

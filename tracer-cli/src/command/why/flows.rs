@@ -463,7 +463,7 @@ impl SubjectFlows {
         let unproven = unproven.map(|report| &self.table.series[report.series]).filter(|own| {
             let codes = own.key.problem.candidates.iter().cloned();
             let candidates: Vec<_> = codes.map(|(class, reason, cause)| Candidate { class, reason, cause }).collect();
-            guard.fail_on.is_empty() || guard.find_open_outcome(&candidates).is_some()
+            guard.fail_on.is_empty() || candidates.is_empty() || guard.find_open_outcome(&candidates).is_some()
         });
         let newest =
             unproven.filter(|own| own.key.problem.traffic == "app").max_by_key(|own| (own.newest.time, &own.newest.id));

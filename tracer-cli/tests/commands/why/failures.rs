@@ -251,7 +251,7 @@ fn a_notice_of_evicted_gaps_needs_no_state_and_ends_soon_after_the_journal_begin
     let notice = outage("failures-unwritten", 50, 300, 1).replace(r#""}"#, r#"","gaps_evicted":true}"#);
     fs::write(dir.path().join("flows.jsonl.failures"), join_lines(&[failure(&RACE, 1, |_| ()), notice])).unwrap();
     for (since, wanted) in [(20, 1), (1000, 0)] {
-        let gaps = answer(&why(&path, &["-o", "json", "--since", &time(since)]))["gaps"].to_string();
+        let gaps = answer(&why_at_end(&path, &["-o", "json", "--since", &time(since)]))["gaps"].to_string();
         assert_eq!(gaps.matches("the failures are kept").count(), wanted, "{gaps}");
     }
 }

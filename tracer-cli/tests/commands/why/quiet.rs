@@ -123,4 +123,5 @@ fn an_unproven_flow_stops_a_guard_only_if_a_candidate_would() {
         assert_eq!(ask_guard(&lines, &[])["conclusion"], conclusion);
         assert_eq!(answer(&why_at_end(journal(&lines).path(), &["-o", "json"]))["conclusion"], "incomplete");
     }
+    assert_eq!(ask_guard(&[open_flow(&json!({"candidates": []}))], &[])["conclusion"], "incomplete");
 }
