@@ -29,7 +29,7 @@ fn parse_request(bytes: &[u8]) -> Option<Payload> {
     let mut headers = [EMPTY_HEADER; MAX_HEADERS];
     let mut head = httparse::Request::new(&mut headers);
     // If the head is cut off or invalid, `head` still contains everything that was parsed before the cut or the error.
-    let is_complete = head.parse(bytes).is_ok_and(|parsed| parsed.is_complete());
+    let is_complete = wipe_stack_after(|| head.parse(bytes)).is_ok_and(|parsed| parsed.is_complete());
     let is_known_method = head.method.is_some_and(|method| METHODS.contains(&method));
     let has_long_target =
         head.path.is_none() && is_known_method && bytes.iter().all(|byte| !matches!(byte, b'\r' | b'\n'));
@@ -111,7 +111,7 @@ pub(super) fn parse_http1_error(bytes: &[u8], status: u16) -> AnswerError {
 fn parse_response_head(bytes: &[u8]) -> Option<(HttpResponse, Option<usize>)> {
     let mut headers = [EMPTY_HEADER; MAX_HEADERS];
     let mut head = httparse::Response::new(&mut headers);
-    let length = head.parse(bytes).ok().and_then(|parsed| match parsed {
+    let length = wipe_stack_after(|| head.parse(bytes)).ok().and_then(|parsed| match parsed {
         httparse::Status::Complete(length) => Some(length),
         httparse::Status::Partial => None,
     });
@@ -125,6 +125,13 @@ fn parse_response_head(bytes: &[u8]) -> Option<(HttpResponse, Option<usize>)> {
         body: classify_head(head.code?, body, |name| header_value(head.headers, name)),
     };
     Some((response, length))
+}
+
+/// httparse reads a head in words and vectors, which can remain on the stack.
+fn wipe_stack_after<T>(parse: impl FnOnce() -> T) -> T {
+    let parsed = parse();
+    zeroize::zeroize_stack::<8192>();
+    parsed
 }
 
 fn header_value<'a>(headers: &[Header<'a>], name: &str) -> Option<&'a [u8]> {
