@@ -9,7 +9,7 @@ use tracer_common::direction::{RECEIVED, SENT};
 
 use crate::answers::{Payload, ticks_since, to_ticks};
 use crate::live_sockets::{TrackedSocket, argument};
-use crate::packet::{PayloadSpan, TcpSegment, read_words, starts_http2};
+use crate::packet::{PayloadSpan, TcpSegment, is_method, read_words, starts_http2};
 use crate::ring::{self, SharedWord};
 use crate::{http1, http2, late_http2, missed_frames, older, waits};
 
@@ -221,7 +221,7 @@ fn detect_protocol(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: Tcp
     let found = match first.to_le_bytes() {
         _ if is_http2_start => protocol::HTTP2,
         [0x16 | 0x17, 3, 0..=4, ..] => protocol::TLS,
-        _ if http1::is_method(first as u32) => protocol::HTTP1,
+        _ if is_method(first as u32) => protocol::HTTP1,
         // The request arrived before the socket existed (trap 18).
         _ if is_from_start && first as u32 == u32::from_le_bytes(*b"HTTP") => protocol::HTTP1,
         _ if is_from_start => protocol::OPAQUE,

@@ -11,29 +11,13 @@ use tracer_common::dialogue::{AnswerBody, UNKNOWN_TICKS, protocol};
 use crate::answers::{DONE, MORE, Payload, Step, open_requests, ticks_since};
 use crate::http1_head::{self, is_content_length, is_transfer_encoding, parse_status, spread};
 use crate::live_sockets::TrackedSocket;
-use crate::packet::PayloadSpan;
+use crate::packet::{PayloadSpan, is_method};
 use crate::{late_http2, waits};
 
 /// The length of `HTTP/1.1 200`.
 const STATUS_LINE: u8 = 12;
 /// A larger body or chunk is taken for a misread one.
 const MAX_LENGTH: u64 = 1 << 48;
-
-/// Returns whether these four bytes begin a request.
-#[inline(always)]
-pub fn is_method(start: u32) -> bool {
-    const fn word(bytes: [u8; 4]) -> u32 {
-        u32::from_ne_bytes(bytes)
-    }
-    start == word(*b"GET ")
-        || start == word(*b"POST")
-        || start == word(*b"PUT ")
-        || start == word(*b"DELE")
-        || start == word(*b"HEAD")
-        || start == word(*b"OPTI")
-        || start == word(*b"PATC")
-        || start == word(*b"CONN")
-}
 
 /// Handles a request, and a segment that has only the usual head of a success, a piece of a body, or both. Those need no
 /// loop. Returns false if `follow` must read the segment, or the rest of it.

@@ -17,12 +17,12 @@ use tracer_common::dialogue::{AnswerBody, UNKNOWN_TICKS, answer_state};
 use tracer_common::{ASSIGNED_COOKIE, MAX_FIRST_BYTES};
 
 use crate::answers::{Payload, SHORT_ANSWER, Step, excess, open_requests, ticks_since};
+use crate::http2_frame::{FRAME_HEADER, Frame};
 use crate::live_sockets::{self, TrackedSocket, argument};
 use crate::packet::PayloadSpan;
 use crate::{missed_frames, ring, waits};
 
 pub const PREFACE_LENGTH: u32 = 24;
-pub const FRAME_HEADER: u32 = 9;
 /// HPACK's reference to `:status: 200`.
 const STATUS_OK: u8 = 0x88;
 /// A message of gRPC begins with a flag and four bytes of length.
@@ -52,23 +52,6 @@ struct Slot {
     /// The key of the stream's socket in `live_sockets`: its cookie, or its address if the probes assigned the cookie.
     /// Only a stream that waits needs it. With `MESSAGE`, this is the size of the first message minus all DATA so far.
     owner: u64,
-}
-
-#[derive(Clone, Copy)]
-pub struct Frame {
-    pub length: u32,
-    pub kind: u8,
-    pub flags: u8,
-    pub stream: u32,
-}
-
-impl Frame {
-    /// Splits a frame header, which is given as its first eight bytes and its last one.
-    #[inline(always)]
-    pub fn parse(word: u64, last: u8) -> Self {
-        let stream = (word as u32) << 8 | u32::from(last);
-        Self { length: (word >> 40) as u32, kind: (word >> 32) as u8, flags: (word >> 24) as u8, stream }
-    }
 }
 
 /// The slot of a stream in `STREAMS`.

@@ -8,7 +8,8 @@ use tracer_common::dialogue::frame::{
 use tracer_common::dialogue::protocol;
 use tracer_common::direction::{RECEIVED, SENT};
 
-use crate::http2::{FRAME_HEADER, Frame, PREFACE_LENGTH};
+use crate::http2::PREFACE_LENGTH;
+use crate::http2_frame::{FRAME_HEADER, Frame};
 use crate::kernel_structs::is_accepted_at;
 use crate::live_sockets::{TrackedSocket, argument};
 use crate::packet::read_words;

@@ -42,6 +42,7 @@ mod first_bytes;
 mod http1;
 mod http1_head;
 mod http2;
+mod http2_frame;
 mod kernel_structs;
 mod late_http2;
 mod live_sockets;

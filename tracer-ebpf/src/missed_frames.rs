@@ -8,7 +8,7 @@ use aya_ebpf::programs::SkBuffContext;
 use tracer_common::dialogue::answer_state;
 use tracer_common::dialogue::frame::{DATA, PING, SETTINGS, WINDOW_UPDATE};
 
-use crate::http2::{FRAME_HEADER, Frame};
+use crate::http2_frame::{FRAME_HEADER, Frame};
 use crate::live_sockets::{TrackedSocket, argument};
 use crate::packet::read_words;
 

@@ -5,11 +5,10 @@ use tracer_common::dialogue::protocol;
 use tracer_common::direction::{RECEIVED, SENT};
 use tracer_common::{OpenBody, kind};
 
-use crate::http1;
 use crate::kernel_structs::tcp_state::ESTABLISHED;
 use crate::kernel_structs::{is_accepted_at, read_bytes_at};
 use crate::live_sockets::{TrackedSocket, argument};
-use crate::packet::{TcpSegment, read_words};
+use crate::packet::{TcpSegment, is_method, read_words};
 use crate::ring::{self, EventContext};
 
 /// Returns the value of `Dialogue::client` for the socket at `address`.
@@ -41,5 +40,5 @@ pub fn is_request(ctx: &SkBuffContext, socket: &TrackedSocket, segment: TcpSegme
     matches!(dialogue.protocol, protocol::UNKNOWN | protocol::HTTP1)
         && (dialogue.client, socket.is_quiet) == (speaker, 0)
         && dialogue.speaker != speaker
-        && read_words(ctx, segment.offset, 4).is_some_and(|[word, _]| http1::is_method(word as u32))
+        && read_words(ctx, segment.offset, 4).is_some_and(|[word, _]| is_method(word as u32))
 }

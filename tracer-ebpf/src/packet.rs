@@ -247,3 +247,20 @@ pub fn packet_socket(ctx: &SkBuffContext) -> *mut bpf_sock {
     // SAFETY: the verifier rewrites this into a checked load of the context.
     unsafe { (*ctx.skb.skb).__bindgen_anon_2.sk }
 }
+
+/// Returns whether these four bytes begin a request.
+#[inline(always)]
+pub fn is_method(start: u32) -> bool {
+    const fn word(bytes: [u8; 4]) -> u32 {
+        u32::from_ne_bytes(bytes)
+    }
+    start == word(*b"GET ")
+        || start == word(*b"POST")
+        || start == word(*b"PUT ")
+        || start == word(*b"DELE")
+        || start == word(*b"HEAD")
+        || start == word(*b"OPTI")
+        || start == word(*b"PATC")
+        || start == word(*b"CONN")
+}
+

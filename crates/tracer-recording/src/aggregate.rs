@@ -15,7 +15,7 @@
 use super::fair::RecordOwner;
 use super::fair::{FairStore, Ticket};
 use super::key_hasher::KeyHasherSeed;
-use super::output::Retention;
+use super::retention::Retention;
 use rustc_hash::FxHashMap;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash};

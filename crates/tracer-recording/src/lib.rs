@@ -9,6 +9,7 @@ pub mod record_cache;
 pub mod answers;
 pub mod fair;
 mod key_hasher;
+pub mod retention;
 pub mod aggregate;
 pub mod output;
 pub mod fold;

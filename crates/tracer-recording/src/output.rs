@@ -2,16 +2,16 @@
 
 use crate::aggregate::{DifferingFields, Repetition};
 use crate::fair::RecordOwner;
+use crate::retention::Retention;
 use jiff::Timestamp;
 use std::sync::{Arc, OnceLock};
 use tracer_api::{
     FoldedFlow, JsonLine, LOSS_TEXT, Loss, Origin, Outage, OutageCause, Record, RepeatedFlows, ShedNotice, Shedding,
     hash_handshake,
 };
-use tracer_engine::record::{FlowId, FlowRecord, ShedRecord, VerdictScope};
-use tracer_engine::socket::{Handshake, LookupResult};
+use tracer_engine::record::{FlowId, FlowRecord, ShedRecord};
+use tracer_engine::socket::Handshake;
 use tracer_istio::net::Ktime;
-use tracer_istio::verdict::Class;
 use tracer_system::clock::Epoch;
 
 /// Texts that identify without parsing the lines that a failure journal can have. Older releases wrote gaps there too.
@@ -23,36 +23,6 @@ pub const KEPT_APART_TEXTS: [&str; 5] = [
     r#""scope":"lookup""#,
     LOSS_TEXT,
 ];
-
-/// The records that share a bounded store. Healthy traffic can cause any number of the first two kinds, so they never
-/// take the room of a failure.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Retention {
-    /// A flow that is not rejected.
-    Flow,
-    /// A record or notice which only shows that something was not seen.
-    Gap,
-    /// A failure, a rejected flow, a record that ends one of these, or a notice that may stand for them.
-    Failure,
-}
-
-impl Retention {
-    pub fn of(record: &FlowRecord) -> Self {
-        let FlowRecord { scope, verdict, revises, failure, lookup, .. } = record;
-        let is_gap = *scope == VerdictScope::Failure && failure.as_ref().is_some_and(|failure| failure.gap.is_some())
-            || lookup.as_ref().is_some_and(|lookup| lookup.result == LookupResult::Unread);
-        if is_gap {
-            Self::Gap
-        } else if matches!(scope, VerdictScope::Failure | VerdictScope::Lookup)
-            || verdict.class == Class::Rejected
-            || matches!(revises, Some((Class::Rejected, _)))
-        {
-            Self::Failure
-        } else {
-            Self::Flow
-        }
-    }
-}
 
 /// A record on its way to the sinks. The first sink that needs the record's JSON creates it for all sinks.
 #[derive(Debug)]

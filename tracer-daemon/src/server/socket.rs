@@ -31,7 +31,8 @@ use tracer_engine::record::{FlowRecord, VerdictScope};
 use tracer_istio::verdict::Class;
 use tracer_recording::inventory::SharedInventory;
 use tracer_recording::inventory::file::InventoryLines;
-use tracer_recording::output::{OutputRecord, Retention};
+use tracer_recording::output::OutputRecord;
+use tracer_recording::retention::Retention;
 use tracer_system::clock;
 use tracing::{debug, info, warn};
 

@@ -19,7 +19,8 @@ use tracer_engine::record::FlowRecord;
 use tracer_istio::net::Ktime;
 use tracer_recording::fair::{FairStore, RecordOwner};
 use tracer_recording::fold::RecordFolder;
-use tracer_recording::output::{OutputRecord, Retention};
+use tracer_recording::output::OutputRecord;
+use tracer_recording::retention::Retention;
 use tracer_system::clock;
 
 /// The number of records in the backlog.

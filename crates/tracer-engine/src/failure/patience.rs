@@ -12,7 +12,7 @@ use tracer_istio::net::{Cookie, Endpoint, Ktime, NetNs};
 #[derive(Debug, Default)]
 pub(super) struct PatienceTable {
     /// The history of each client and called address. Each network namespace has a share of its own.
-    histories: FxHashMap<NetNs, HashMap<(IpAddr, Endpoint), History>>,
+    histories: FxHashMap<NetNs, HashMap<(IpAddr, Endpoint), WaitHistory>>,
     /// The number of histories in all network namespaces.
     len: usize,
     /// The requests that were counted while they hung: the time of their report, and their number.
@@ -20,7 +20,7 @@ pub(super) struct PatienceTable {
 }
 
 #[derive(Debug, Default)]
-struct History {
+struct WaitHistory {
     give_ups: VecDeque<GiveUp>,
     /// The longest recent wait that ended with an answer, and its time.
     longest_answer: Option<(Duration, Ktime)>,
@@ -62,7 +62,7 @@ const ANSWER_MEMORY: Duration = Duration::from_hours(1);
 const GAP_INTERVAL: Duration = Duration::from_secs(15);
 
 impl PatienceTable {
-    fn history(&mut self, seen: &Sighting) -> Option<&mut History> {
+    fn history(&mut self, seen: &Sighting) -> Option<&mut WaitHistory> {
         let (netns, key) = (seen.socket.owner.netns, (seen.client.ip, seen.server));
         let has_room = self.histories.len() < MAX_NAMESPACES || self.histories.contains_key(&netns);
         let own = has_room.then(|| self.histories.entry(netns).or_default())?;
@@ -145,7 +145,7 @@ impl PatienceTable {
             return Some(seen.count - counted);
         }
         let is_lasting = protocol == Protocol::Http1 && waited >= LASTING;
-        let mut unkept = History::default();
+        let mut unkept = WaitHistory::default();
         let history = self.history(seen).unwrap_or(&mut unkept);
         history.add(GiveUp { at: seen.at, waited, requests: seen.count, held: seen.count - counted });
         let is_poll = history.longest_answer.is_some_and(|(longest, _)| is_within_poll(waited, longest));
@@ -193,7 +193,7 @@ fn is_same_timer(one: Duration, other: Duration) -> bool {
     one.abs_diff(other) <= (one / 25).max(Duration::from_millis(25))
 }
 
-impl History {
+impl WaitHistory {
     fn add(&mut self, new: GiveUp) {
         let is_same =
             |last: &&mut GiveUp| new.at.since(last.at) < SAME_MOMENT && is_same_timer(last.waited, new.waited);

@@ -49,7 +49,7 @@ pub(crate) struct StrayClients {
 }
 
 #[derive(Clone, Debug)]
-struct GatewayCall {
+struct CountedCall {
     at: Ktime,
     client: IpAddr,
     is_from_node: bool,
@@ -61,9 +61,9 @@ struct GatewayCall {
 #[derive(Debug, Default)]
 struct CallHistory {
     /// The newest call is first.
-    calls: VecDeque<GatewayCall>,
+    calls: VecDeque<CountedCall>,
     /// The latest success and the latest failure of each client.
-    clients: VecDeque<GatewayCall>,
+    clients: VecDeque<CountedCall>,
     /// Since when most calls have failed.
     failing_since: Option<Ktime>,
     worked: Option<Ktime>,
@@ -117,7 +117,7 @@ impl StrayClients {
         let key_of = |host| (visit.pod.pod.namespace.clone(), visit.pod.workload.name.clone(), host);
         let whole = find_or_add(&mut self.own, key_of(Name::default()))?;
         let is_from_node = matches!(record.client.identity, Attribution::Node(_));
-        let call = GatewayCall { at: now, client: record.client.ip, is_from_node, host: host.clone(), fault };
+        let call = CountedCall { at: now, client: record.client.ip, is_from_node, host: host.clone(), fault };
         let count = record.failure.as_ref().map_or(1, |failure| failure.count.min(RECENT_CALLS as u64) as usize);
         whole.add(&call, count);
         let is_common = fault.is_some() && whole.is_mostly_failing(&call, |own| own.host == host);
@@ -174,7 +174,7 @@ impl StrayClients {
 }
 
 impl CallHistory {
-    fn add(&mut self, call: &GatewayCall, count: usize) {
+    fn add(&mut self, call: &CountedCall, count: usize) {
         let fault = call.fault;
         self.calls.truncate(RECENT_CALLS - count);
         (0..count).for_each(|_| self.calls.push_front(call.clone()));
@@ -193,31 +193,31 @@ impl CallHistory {
     }
 
     /// Returns whether the selected failures are at least half of the calls.
-    fn has_majority(&self, is_selected: impl Fn(&GatewayCall) -> bool) -> bool {
+    fn has_majority(&self, is_selected: impl Fn(&CountedCall) -> bool) -> bool {
         let failed = self.calls.iter().filter(|own| own.fault.is_some() && is_selected(own)).count();
         failed >= MIN_FAILURES && 2 * failed >= self.calls.len()
     }
 
-    fn count_clients(&self, now: Ktime, is_selected: impl Fn(&GatewayCall) -> bool) -> usize {
+    fn count_clients(&self, now: Ktime, is_selected: impl Fn(&CountedCall) -> bool) -> usize {
         self.clients.iter().filter(|own| now.since(own.at) < CLIENT_LIFETIME && is_selected(own)).count()
     }
 
     /// Returns whether the selected failures are the majority, and not only those of a few strangers.
-    fn is_mostly_failing(&self, call: &GatewayCall, is_selected: impl Fn(&GatewayCall) -> bool) -> bool {
-        let is_own_success = |own: &GatewayCall| own.fault.is_none() && own.client == call.client && is_selected(own);
+    fn is_mostly_failing(&self, call: &CountedCall, is_selected: impl Fn(&CountedCall) -> bool) -> bool {
+        let is_own_success = |own: &CountedCall| own.fault.is_none() && own.client == call.client && is_selected(own);
         let may_be_balancer = call.is_from_node || self.clients.iter().chain(&self.calls).any(is_own_success);
         let failing = self.count_clients(call.at, |own| own.fault.is_some() && is_selected(own));
         self.has_majority(is_selected)
             && (may_be_balancer || failing >= self.count_clients(call.at, |own| own.fault.is_none()))
     }
 
-    fn is_failing_across_hosts(&self, call: &GatewayCall) -> bool {
-        let is_equal = |own: &GatewayCall| own.fault == call.fault && is_name(&own.host);
+    fn is_failing_across_hosts(&self, call: &CountedCall) -> bool {
+        let is_equal = |own: &CountedCall| own.fault == call.fault && is_name(&own.host);
         self.count_clients(call.at, is_equal) >= MIN_CLIENTS_ACROSS_HOSTS && self.is_mostly_failing(call, is_equal)
     }
 
     /// Judges a failed call by the history of its own host or `*.suffix`.
-    fn has_outage(&self, call: &GatewayCall) -> bool {
+    fn has_outage(&self, call: &CountedCall) -> bool {
         self.is_mostly_failing(call, |_| true)
             || self.has_stopped(call.at)
             || self.failing_since.is_some_and(|since| call.at.since(since) >= MAX_BURST)

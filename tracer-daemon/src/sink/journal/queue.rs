@@ -12,7 +12,8 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use tracer_api::OutageCause;
 use tracer_istio::net::Ktime;
-use tracer_recording::output::{OutputRecord, Retention};
+use tracer_recording::output::OutputRecord;
+use tracer_recording::retention::Retention;
 use tracer_system::clock::Epoch;
 
 /// The interval at which the state file is updated, and at which a notice is tried again.
