@@ -18,4 +18,3 @@ impl Frame {
         Self { length: (word >> 40) as u32, kind: (word >> 32) as u8, flags: (word >> 24) as u8, stream }
     }
 }
-

@@ -263,4 +263,3 @@ pub fn is_method(start: u32) -> bool {
         || start == word(*b"PATC")
         || start == word(*b"CONN")
 }
-
