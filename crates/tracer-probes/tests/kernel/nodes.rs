@@ -28,6 +28,29 @@ fn routed_namespace() -> Namespace {
     namespace
 }
 
+/// Traces a node that has only its own cgroups mounted. This process is outside of them, so the listener is like one on
+/// another node.
+fn trace_callers(node: &TestCgroup) -> (Namespace, Trace, TcpListener) {
+    let config = ProbeConfig {
+        cgroup2: Some(node.0.clone()),
+        node_cgroups: NodeCgroups::find(Some(&node.0), |uid| uid == UID),
+        scope: vec!["10.9.1.0/24".parse().expect("a range")],
+        ..ProbeConfig::default()
+    };
+    let namespace = routed_namespace();
+    let trace = Trace::with(&namespace, &config);
+    let listener = namespace.run(|| TcpListener::bind("10.9.1.1:80").expect("a listener"));
+    (namespace, trace, listener)
+}
+
+/// Sends a line from each cgroup to the listener of `trace_callers`.
+fn call_from(namespace: &Namespace, cgroups: &[TestCgroup]) {
+    let call =
+        |own: &TestCgroup| format!("echo $$ > {}/cgroup.procs; echo hello >/dev/tcp/10.9.1.1/80", own.0.display());
+    let script = cgroups.iter().map(call).collect::<Vec<_>>().join("\n");
+    namespace.run(move || assert!(Command::new("bash").args(["-ec", &script]).status().expect("bash").success()));
+}
+
 fn remote_ports(events: &[SocketEvent]) -> Vec<u16> {
     events.iter().map(|event| event.socket.remote.port).collect()
 }
@@ -85,19 +108,9 @@ async fn reads_the_packets_of_the_node_only_where_it_has_called_a_pod() {
     let node = TestCgroup::new("caller-node");
     let [kubelet, other, kubepods] = ["kubelet", "other", "kubepods"].map(|name| node.create_child(name));
     let pod = kubepods.create_child(&format!("pod{UID}"));
-    let config = ProbeConfig {
-        cgroup2: Some(node.0.clone()),
-        node_cgroups: NodeCgroups::find(Some(&node.0), |uid| uid == UID),
-        scope: vec!["10.9.1.0/24".parse().expect("a range")],
-        ..ProbeConfig::default()
-    };
-    let namespace = routed_namespace();
-    let mut trace = Trace::with(&namespace, &config);
-    // This process is outside of the node, so the server is like one on another node.
-    let _listener = namespace.run(|| TcpListener::bind("10.9.1.1:80").expect("a listener"));
+    let (namespace, mut trace, _listener) = trace_callers(&node);
     let mut call = |cgroup: &TestCgroup| {
-        let script = format!("echo $$ > {}/cgroup.procs && echo hello >/dev/tcp/10.9.1.1/80", cgroup.0.display());
-        namespace.run(move || assert!(Command::new("bash").args(["-ec", &script]).status().expect("bash").success()));
+        call_from(&namespace, std::slice::from_ref(cgroup));
         // The search for callers has a rate limit.
         stay_silent(110);
         trace.events.clear();
@@ -119,20 +132,9 @@ async fn reads_the_whole_node_once_it_has_too_many_callers() {
     let [late, kubepods] = ["late", "kubepods"].map(|name| node.create_child(name));
     let _pod = kubepods.create_child(&format!("pod{UID}"));
     let callers: Vec<_> = (0..65).map(|number| node.create_child(&format!("caller{number}"))).collect();
-    let config = ProbeConfig {
-        cgroup2: Some(node.0.clone()),
-        node_cgroups: NodeCgroups::find(Some(&node.0), |uid| uid == UID),
-        scope: vec!["10.9.1.0/24".parse().expect("a range")],
-        ..ProbeConfig::default()
-    };
-    let namespace = routed_namespace();
-    let mut trace = Trace::with(&namespace, &config);
-    let _listener = namespace.run(|| TcpListener::bind("10.9.1.1:80").expect("a listener"));
+    let (namespace, mut trace, _listener) = trace_callers(&node);
     for (cgroups, read) in [(&callers[..], 0), (std::slice::from_ref(&late), 1)] {
-        let call =
-            |own: &TestCgroup| format!("echo $$ > {}/cgroup.procs; echo hello >/dev/tcp/10.9.1.1/80", own.0.display());
-        let script = cgroups.iter().map(call).collect::<Vec<_>>().join("\n");
-        namespace.run(move || assert!(Command::new("bash").args(["-ec", &script]).status().expect("bash").success()));
+        call_from(&namespace, cgroups);
         trace.drain();
         assert_eq!(trace.filter(|change| matches!(change, SocketChange::FirstBytes { .. })).len(), read);
     }
