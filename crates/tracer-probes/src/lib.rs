@@ -20,6 +20,7 @@ pub mod payload;
 mod requirements;
 mod ring;
 mod scope;
+mod scope_caches;
 mod traced_cgroups;
 
 use std::fs::File;

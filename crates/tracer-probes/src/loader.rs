@@ -23,6 +23,7 @@ use super::hooks::{self, AttachPoint, HOOKS, Hook};
 use super::packet_hooks::PacketHooks;
 use super::ring::RingMaps;
 use super::scope::TraceScope;
+use super::scope_caches::ScopeCaches;
 use super::traced_cgroups::SharedCgroups;
 use super::{FieldStatus, HookState, HookStatus, ProbeConfig, ProbeError, cgroups, requirements};
 
@@ -216,7 +217,11 @@ impl HookSet {
         }
         // Set the scope before the programs start, so that nothing outside of it is ever reported.
         let places = Some(take_map(&mut object, "CGROUPS")?).filter(|_| layout.has_cgroup_fields());
-        let cgroups = SharedCgroups::new(places, take_map(&mut object, "SCOPE_VERSION")?, packets, cgroup.ok());
+        let caches = ScopeCaches {
+            version: take_map(&mut object, "SCOPE_VERSION")?,
+            skipped: take_map(&mut object, "SKIPPED")?,
+        };
+        let cgroups = SharedCgroups::new(places, caches, packets, cgroup.ok());
         let scope = TraceScope::open(take_map(&mut object, "SCOPE")?, cgroups.clone(), config)
             .map_err(|error| ProbeError::failed("set the addresses to trace")(error.to_string()))?;
         active.set(0, 1, 0).map_err(|error| ProbeError::failed("start the probes")(error.to_string()))?;

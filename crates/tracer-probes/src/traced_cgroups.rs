@@ -2,18 +2,18 @@
 
 use std::collections::HashSet;
 use std::fs;
-use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::os::unix::fs::{DirEntryExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use aya::maps::{Array, HashMap, MapData};
+use aya::maps::{HashMap, MapData};
 use tracer_common::cgroup_scope;
 use tracer_istio::net::{CgroupId, Ktime};
 
 use super::packet_hooks::PacketHooks;
+use super::scope_caches::ScopeCaches;
 use super::{NodeCgroups, cgroups};
 
 /// With more callers, the programs are attached to the whole node.
@@ -29,7 +29,7 @@ pub(super) struct TracedCgroups {
     map: Option<HashMap<MapData, u64, u8>>,
     /// The keys of `map`.
     keys: Vec<u64>,
-    version: Array<MapData, u64>,
+    caches: ScopeCaches,
     hooks: PacketHooks,
     /// The path and the id of the mounted root, if programs on packets can be attached.
     mount: Option<(PathBuf, u64)>,
@@ -42,13 +42,13 @@ pub(super) struct TracedCgroups {
 impl SharedCgroups {
     pub(super) fn new(
         map: Option<HashMap<MapData, u64, u8>>,
-        version: Array<MapData, u64>,
+        caches: ScopeCaches,
         hooks: PacketHooks,
         mount: Option<PathBuf>,
     ) -> Self {
         let mount = mount.and_then(|path| fs::metadata(&path).ok().map(|folder| (path, folder.ino())));
         let (keys, callers) = (Vec::new(), Vec::new());
-        let traced = TracedCgroups { map, keys, version, hooks, mount, node: None, callers, next_search: Ktime(0) };
+        let traced = TracedCgroups { map, keys, caches, hooks, mount, node: None, callers, next_search: Ktime(0) };
         Self(Arc::new(Mutex::new(traced)))
     }
 
@@ -96,9 +96,9 @@ impl TracedCgroups {
         self.apply()
     }
 
-    /// Makes the probes judge each new socket again.
+    /// Makes the probes judge each untracked socket again.
     pub(super) fn forget_verdicts(&mut self) -> io::Result<()> {
-        self.version.set(0, RandomState::new().hash_one(()), 0).map_err(io::Error::other)
+        self.caches.clear()
     }
 
     pub(super) fn detach(&mut self) {

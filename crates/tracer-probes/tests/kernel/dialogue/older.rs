@@ -3,7 +3,7 @@
 use tracer_engine::socket::{Direction, History, Payload, Protocol, SocketChange};
 
 use super::{GET, OK, OVERFLOW, Pair, errors};
-use crate::harness::{Namespace, Trace};
+use crate::harness::{Namespace, Trace, isolated_trace};
 
 /// Starts the probes between two scripts. Returns the trace, and the events of the client's socket.
 fn start_between(before: fn(&mut Pair) -> &mut Pair, after: fn(&mut Pair) -> &mut Pair) -> (Trace, Vec<SocketChange>) {
@@ -42,4 +42,18 @@ async fn reports_the_error_of_a_request_that_was_under_way() {
     assert_eq!(errors(&trace).iter().map(|answer| answer.waited).collect::<Vec<_>>(), [None]);
     let (trace, _) = start_between(|pair| pair.ask(GET), |pair| pair.answer(OK).answer(OVERFLOW));
     assert_eq!(errors(&trace), []);
+}
+
+#[tokio::test]
+async fn reads_a_skipped_socket_once_it_is_in_scope() {
+    let (namespace, mut trace) = isolated_trace(70, 1000);
+    let mut scope = trace.probes.take_scope().expect("the scope");
+    let mut pair = namespace.run(|| Pair::open_at("127.8.71.1:0"));
+    for (range, expected) in [("127.8.71.2/32", 0), ("127.8.71.1/32", 1)] {
+        pair.ask(GET).answer(OK);
+        scope.add(range.parse().expect("a range")).expect("room");
+        pair.ask(GET).answer(OVERFLOW);
+        trace.drain();
+        assert_eq!(errors(&trace).len(), expected, "{range}:{}", trace.list());
+    }
 }
