@@ -11,6 +11,7 @@ mod coverage;
 mod dialogue;
 mod dns;
 mod drops;
+mod full_maps;
 mod harness;
 mod loading;
 mod loss;

@@ -5,11 +5,13 @@ use std::net::{TcpListener, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
+use tracer_common::cgroup_scope;
 use tracer_engine::socket::{SocketChange, SocketEvent, Transparency};
 use tracer_probes::{NodeCgroups, ProbeConfig};
 
 use crate::coverage::TestCgroup;
 use crate::dialogue::stay_silent;
+use crate::full_maps::fill_lru_map;
 use crate::harness::{Namespace, Trace, address, set_option, sh, tcp4};
 
 const UID: &str = "7d6f2a3c-0f1e-4c67-9b1d-2c8e5a7f9b10";
@@ -83,6 +85,25 @@ async fn trap_25_the_cgroup_decides_which_node_traces_a_socket() {
     assert_eq!(dropped, [1, 2, 7]);
     let counts = trace.probes.take_drop_counts(trace.dropped[0].at).expect("counts");
     assert_eq!(counts.iter().map(|count| count.count).sum::<u64>(), 3, "also the other node's drop: {counts:?}");
+}
+
+#[tokio::test]
+async fn a_full_map_of_namespaces_still_separates_the_drops_of_two_nodes() {
+    let (node, other_node) = (TestCgroup::new("full-node"), TestCgroup::new("other-full-node"));
+    let kubepods = node.create_child("kubepods");
+    let pod = kubepods.create_child(&format!("pod{UID}"));
+    let node_cgroups = NodeCgroups::find(Some(&node.0), |uid| uid == UID);
+    let scope = vec!["10.9.7.0/24".parse().expect("a range")];
+    let (namespace, other_namespace) = (routed_namespace(), routed_namespace());
+    let mut trace = Trace::with(&namespace, &ProbeConfig { node_cgroups, scope, ..ProbeConfig::default() });
+    fill_lru_map([10, 9, 7, 0], "NAMESPACES", |number| !u64::from(number), cgroup_scope::OTHER_NODE);
+    connect_from(&other_namespace, &other_node, "10.9.7.1", 1);
+    connect_from(&namespace, &pod, "10.9.7.1", 2);
+    trace.wait_for_ends(0, 1).await;
+    trace.detach();
+    assert_eq!((remote_ports(&trace.events), trace.dropped.len()), (vec![2], 1));
+    let counts = trace.probes.take_drop_counts(trace.dropped[0].at).expect("counts");
+    assert_eq!(counts.iter().map(|count| count.count).sum::<u64>(), 1, "{counts:?}");
 }
 
 #[tokio::test]

@@ -7,11 +7,16 @@ use aya::maps::{HashMap, Map, MapData};
 
 /// Opens the hash map with this name of all probes of this process. `N` is the size of a value.
 pub(crate) fn open_hash_maps<K: aya::Pod, const N: usize>(name: &str) -> Vec<HashMap<MapData, K, [u8; N]>> {
+    open_maps(name).into_iter().map(|map| Map::HashMap(map).try_into().expect("the map's sizes")).collect()
+}
+
+/// Opens the map with this name of all probes of this process.
+pub(crate) fn open_maps(name: &str) -> Vec<MapData> {
     let open = |file: fs::DirEntry| {
         let info = fs::read_to_string(file.path()).ok()?;
         let map =
             MapData::from_id(info.lines().find_map(|line| line.strip_prefix("map_id:")?.trim().parse().ok())?).ok()?;
-        (map.info().ok()?.name_as_str() == Some(name)).then(|| Map::HashMap(map).try_into().expect("the map's sizes"))
+        (map.info().ok()?.name_as_str() == Some(name)).then_some(map)
     };
     let files: Vec<_> = fs::read_dir("/proc/self/fdinfo").expect("descriptors").flatten().collect();
     files.into_iter().filter_map(open).collect()
