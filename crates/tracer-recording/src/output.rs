@@ -157,8 +157,8 @@ impl OutputRecord {
     pub fn retention(&self) -> Retention {
         match &self.content {
             OutputContent::Flow(record, _) => Retention::of(record),
-            OutputContent::Shed(record) if !Shedding::new(record, self.epoch).may_hide_failures() => Retention::Gap,
-            OutputContent::Lost(..) | OutputContent::Shed(_) => Retention::Failure,
+            OutputContent::Shed(record) => Retention::of_shed(record),
+            OutputContent::Lost(..) => Retention::Failure,
             OutputContent::Folded(..) | OutputContent::FromJournal(_) => Retention::Flow,
         }
     }

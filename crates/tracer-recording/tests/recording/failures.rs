@@ -13,6 +13,7 @@ use tracer_recording::aggregate::FlowAggregator;
 use tracer_recording::fair::RecordOwner;
 use tracer_recording::inventory::Inventory;
 use tracer_recording::output::{KEPT_APART_TEXTS, OutputRecord};
+use tracer_recording::retention::Retention;
 
 fn output(record: FlowRecord) -> Arc<OutputRecord> {
     OutputRecord::from_flow(Box::new(record), None, &origin(), epoch())
@@ -112,11 +113,16 @@ fn a_service_that_istiod_must_push_again_gets_a_new_label() {
 }
 
 #[test]
-fn a_shed_notice_is_kept_apart_if_it_may_hide_failures() {
-    for (error_answers, is_kept) in [(0, false), (1, true)] {
+fn a_shed_notice_is_kept_apart_only_if_it_counts_failures() {
+    let busy = ShedCounts { connects: 9, accepts: 9, unread: 9, untracked: 9, ..ShedCounts::default() };
+    for (counts, expected) in [
+        (busy, Retention::Gap),
+        (ShedCounts { failed_connects: 1, ..busy }, Retention::Failure),
+        (ShedCounts { error_answers: 1, ..busy }, Retention::Failure),
+        (ShedCounts { other_failures: 1, ..busy }, Retention::Failure),
+    ] {
         let FlowRecord { at, client, .. } = healthy();
-        let counts = ShedCounts { connects: 9, error_answers, ..ShedCounts::default() };
         let shed = ShedRecord { at, since: at, ip: client.ip, owner: client.identity, counts, hides_peers: false };
-        assert_eq!(OutputRecord::from_shed(Box::new(shed), &origin(), epoch()).is_kept_apart(), is_kept);
+        assert_eq!(OutputRecord::from_shed(Box::new(shed), &origin(), epoch()).retention(), expected);
     }
 }
