@@ -461,3 +461,35 @@ fn write_batches(
     // Only a complete tape gets the end mark. If the mark is missing, `TapeReader` reports that the tape is cut off.
     if is_complete.load(Ordering::Acquire) { writer.finish().map(drop) } else { writer.flush() }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_queue_delays_inputs_and_then_cuts_the_tape_without_a_hole() {
+        for (held, is_whole) in [(WAITING - 1, true), (WAITING, false)] {
+            let (sender, batches) = sync_channel(BATCHES);
+            let is_complete = Arc::new(AtomicBool::new(false));
+            let mut tape = TapeRecorder {
+                batch: Vec::new(),
+                sender: Some(sender),
+                is_complete: Arc::clone(&is_complete),
+                written: Arc::default(),
+                path: PathBuf::new(),
+            };
+            let tick = |number: usize| TapeInput::Tick(Ktime(number as u64));
+            let last = BATCHES + held;
+            for number in 0..last {
+                tape.record(tick(number));
+                tape.flush();
+            }
+            let queued: Vec<_> = batches.try_iter().flatten().collect();
+            assert_eq!(queued, (0..BATCHES).map(tick).collect::<Vec<_>>());
+            tape.record(tick(last));
+            tape.finish();
+            assert!(batches.try_iter().flatten().eq((BATCHES..=last).filter(|_| is_whole).map(tick)));
+            assert_eq!(is_complete.load(Ordering::Acquire), is_whole);
+        }
+    }
+}
