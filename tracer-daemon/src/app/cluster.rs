@@ -72,7 +72,7 @@ pub(super) struct ToCluster {
 #[derive(Debug)]
 pub(super) struct FactDemands {
     queue: Sender<FactDemand>,
-    /// When the use of each namespace was last reported.
+    /// When the use of each namespace was last reported. A new entry removes those older than `USE_INTERVAL`.
     used: HashMap<Name, Ktime>,
 }
 
@@ -108,6 +108,7 @@ impl FactDemands {
     }
 
     /// Reports that the namespaces of a flow's client and server are in use, at most once a minute for each namespace.
+    /// If the queue is full, the next flow reports them.
     pub(super) fn report_use(&mut self, flow: &FlowRecord) {
         for party in [&flow.client, &flow.server] {
             let namespace = match &party.identity {
@@ -115,9 +116,13 @@ impl FactDemands {
                 Attribution::Service(service) => &service.namespace,
                 _ => continue,
             };
-            if self.used.get(namespace).is_none_or(|reported| flow.at.since(*reported) >= USE_INTERVAL) {
-                self.used.insert(namespace.clone(), flow.at);
-                let _ = self.queue.try_send(FactDemand::Used(namespace.to_string()));
+            if self.used.get(namespace).is_none_or(|reported| flow.at.since(*reported) >= USE_INTERVAL)
+                && let Ok(place) = self.queue.try_reserve()
+            {
+                place.send(FactDemand::Used(namespace.to_string()));
+                if self.used.insert(namespace.clone(), flow.at).is_none() {
+                    self.used.retain(|_, reported| flow.at.since(*reported) < USE_INTERVAL);
+                }
             }
         }
     }
@@ -379,16 +384,71 @@ fn to_warning(event: RejectionEvent) -> WarningEvent {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::recorded_flows::recorded_flows;
+    use crate::lifecycle::Readiness;
+    use crate::recorded_flows::{recorded_flows, to_failure};
+    use crate::sink::RecordHub;
+    use crate::sink::metrics::{self, MetricsOptions};
+    use tracer_api::Origin;
+    use tracer_engine::record::Traffic;
+    use tracer_istio::verdict::Reason;
+
+    /// Returns a call from the namespace `shop` to a Service in the namespace `data`.
+    fn call_to_service() -> FlowRecord {
+        let mut flows = recorded_flows(|_| true).into_iter();
+        flows.find(|flow| matches!(flow.server.identity, Attribution::Service(_))).expect("a call to a Service")
+    }
+
+    fn take_all<T>(queue: &mut Receiver<T>) -> Vec<T> {
+        std::iter::from_fn(|| queue.try_recv().ok()).collect()
+    }
 
     #[test]
-    fn reports_the_namespaces_of_pods_and_services() {
-        let flows = recorded_flows(|_| true);
-        // In the recorded flows, all calls to Services go from the namespace `shop` to the namespace `data`.
-        let to_service = flows.iter().find(|flow| matches!(flow.server.identity, Attribution::Service(_)));
-        let (mut demands, mut queue) = FactDemands::new();
-        demands.report_use(to_service.expect("a call to a Service"));
-        let reported: Vec<_> = std::iter::from_fn(|| queue.try_recv().ok()).collect();
-        assert_eq!(reported, ["shop", "data"].map(|name| FactDemand::Used(name.to_owned())));
+    fn reports_used_namespaces_once_the_queue_has_room() {
+        let (flow, (mut demands, mut queue)) = (call_to_service(), FactDemands::new());
+        for _ in 0..=WAITING_DEMANDS {
+            demands.request(FactRequest::Recheck(flow.server.ip), flow.client.ip);
+        }
+        demands.report_use(&flow);
+        assert_eq!(take_all(&mut queue).len(), WAITING_DEMANDS);
+        demands.report_use(&flow);
+        demands.report_use(&flow);
+        assert_eq!(take_all(&mut queue), ["shop", "data"].map(|name| FactDemand::Used(name.to_owned())));
+    }
+
+    #[test]
+    fn forgets_namespaces_without_flows() {
+        let (flow, (mut demands, _queue)) = (call_to_service(), FactDemands::new());
+        demands.used.insert("deleted".into(), flow.at);
+        demands.report_use(&FlowRecord { at: flow.at + USE_INTERVAL, ..flow });
+        assert_eq!(demands.used.len(), 2, "{:?}", demands.used);
+    }
+
+    #[test]
+    fn counts_an_event_without_room_and_the_next_one_has_its_rejections() {
+        let (node, started) = (Name::from("n1"), jiff::Timestamp::UNIX_EPOCH);
+        let origin = Arc::new(Origin { node: node.clone(), started });
+        let options = MetricsOptions {
+            max_series: MetricsOptions::MAX_SERIES,
+            started,
+            kernel: String::new(),
+            node: node.clone(),
+        };
+        let (metrics, hub) = (metrics::register(&options).1, RecordHub::new(Arc::clone(&origin)));
+        let status = DaemonStatus::new(origin, String::new(), metrics, Readiness::new(), hub, None, None);
+        let (queue, mut events) = channel(WAITING_EVENTS);
+        let mut sender = EventSender { correlator: EventCorrelator::new(node), queue, status: Arc::clone(&status) };
+        let mut failure =
+            FlowRecord { traffic: Traffic::App, ..to_failure(call_to_service(), Reason::PlaintextToStrict) };
+        let mut count_lost_after = |records: usize| {
+            for _ in 0..records {
+                failure.at = failure.at + Duration::from_mins(5);
+                sender.take(&failure, Epoch::now());
+            }
+            status.report().kubernetes_events.map_or(0, |counts| counts.failed)
+        };
+        assert_eq!([count_lost_after(WAITING_EVENTS), count_lost_after(1)], [0, 1]);
+        assert_eq!(take_all(&mut events).len(), WAITING_EVENTS);
+        assert_eq!(count_lost_after(1), 1);
+        assert_eq!(events.try_recv().expect("an Event").count, 7 * (WAITING_EVENTS as u64 + 2));
     }
 }
