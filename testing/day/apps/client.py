@@ -63,7 +63,8 @@ def redis_client(host: str) -> Any:
 
 def blpop(host: str, key: str = "jobs") -> Call:
     client = redis_client(host)
-    return lambda: client.blpop(key, 0)
+    # Envoy closes a TCP connection after an hour without data.
+    return lambda: client.blpop(key, 3000)
 
 
 def subscribe(host: str) -> Call:
