@@ -92,7 +92,7 @@ impl<'w> Day<'w> {
                 "apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": { "name": "mesh-tracer", "namespace": "mesh-tracer" },
                 "spec": { "template": { "spec": {
                     "volumes": [journal],
-                    // No daemon runs until `restart_daemons` has chosen the program.
+                    // No daemon runs until `start_daemons` has chosen the program.
                     "nodeSelector": { "stopped": "true" },
                 } } },
             });
@@ -108,10 +108,13 @@ impl<'w> Day<'w> {
 
     /// Starts new daemons with new tapes, and returns a time at which they are ready. Fails if an old one has crashed.
     pub(crate) fn restart_daemons(&self) -> Result<Timestamp> {
+        self.cluster.check_daemons()?;
+        self.start_daemons()
+    }
+
+    /// Does the same, whatever has happened to the old daemons.
+    pub(crate) fn start_daemons(&self) -> Result<Timestamp> {
         let life = self.life.get() + 1;
-        if life > 1 {
-            self.cluster.check_daemons()?;
-        }
         self.life.set(life);
         self.cluster.restart_daemons(Some(life))?;
         if life == 1 {

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, ensure};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 use tracer_failure_tests::cluster::wait_seconds;
 use tracer_harness::tally::Tally;
+use tracer_system::clock;
 
 use crate::day::{ALERT_SECONDS, Day, QUESTION_FILE, count_seconds, report_progress, wait_until};
 use crate::monitoring::{self, PROMETHEUS, Series};
@@ -17,6 +18,8 @@ const SURVEY_SECONDS: u32 = 90;
 /// The time in which the old pod of a rollout ends, and the verdicts on its flows follow.
 const ROLLOUT_SECONDS: u32 = 45;
 const ROLLOUT_GAP_SECONDS: u32 = 240;
+/// The time for which the log of a run of the CronJob remains.
+const JOB_LOG_LIFETIME: SignedDuration = SignedDuration::from_mins(10);
 /// The namespaces whose answers must have no problem.
 const QUIET: [&str; 3] = ["day-shop", "day-data", POOLS];
 
@@ -59,12 +62,14 @@ impl RunningShop<'_> {
     /// Upgrades the daemons after a quarter of the time, and surveys the rest of it.
     pub(crate) fn soak(&self, tally: &mut Tally, minutes: u32) -> Result<()> {
         let day = self.day;
-        self.keep_rolling_out(minutes * 15)?;
+        wait_until(self.start, SURVEY_SECONDS);
+        self.keep_rolling_out(tally, minutes * 15);
+        tally.run_item("soak: the older daemons kept running", || day.cluster.check_daemons().map(|()| String::new()));
         day.cluster.copy_program(&day.cluster.out.join("upgrade"))?;
-        let upgraded = day.restart_daemons()?;
+        let upgraded = day.start_daemons()?;
         // The alerts of the older program are not under test.
         day.roll_out(MONITORING, PROMETHEUS)?;
-        self.keep_rolling_out(minutes * 60)?;
+        self.keep_rolling_out(tally, minutes * 60);
         wait_until(upgraded, SURVEY_SECONDS);
         self.survey(tally, "soak", upgraded)?;
         self.check_alerts(tally, "soak", upgraded);
@@ -77,13 +82,16 @@ impl RunningShop<'_> {
     }
 
     /// Makes at least one rollout, and returns `end` seconds after the start.
-    fn keep_rolling_out(&self, end: u32) -> Result<()> {
+    fn keep_rolling_out(&self, tally: &mut Tally, end: u32) {
         loop {
-            self.roll_out()?;
+            tally.run_item("soak: a rollout", || {
+                self.roll_out()?;
+                self.check_clients("soak", self.start.max(clock::wall() - JOB_LOG_LIFETIME))
+            });
             let next = count_seconds(self.start) as u32 + ROLLOUT_GAP_SECONDS;
             wait_until(self.start, next.min(end));
             if next >= end {
-                return Ok(());
+                return;
             }
         }
     }

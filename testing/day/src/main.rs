@@ -157,7 +157,7 @@ fn is_infrastructure(namespace: &Namespace) -> bool {
 /// Starts the daemons, and deploys the namespaces of the shop that the chosen parts need. Returns these namespaces.
 fn install(day: &Day<'_>, options: &Options) -> Result<Vec<Namespace>> {
     day.configure_daemons(true)?;
-    day.restart_daemons()?;
+    day.start_daemons()?;
     let mut shop = healthy::read_shop()?;
     if !options.has_part(DayPart::Healthy) {
         shop.retain(|own| is_infrastructure(own) || own.name == POOLS && options.has_part(DayPart::Pools));
@@ -176,6 +176,7 @@ fn run_shop(day: &Day<'_>, options: &Options, namespaces: &[Namespace], tally: &
     namespaces.iter().try_for_each(|own| day.start_clients(own))?;
     let pools = OldPools::find(day, namespaces, shop.start);
     match options.soak {
+        Some(_) if pools.is_err() => return pools.map(drop),
         Some(minutes) => shop.soak(tally, minutes.into())?,
         None if options.has_part(DayPart::Healthy) => shop.run_surveys(tally)?,
         None => wait_until(day.restart_daemons()?, 10),
