@@ -10,6 +10,9 @@ pub(crate) struct Answer {
     pub(crate) conclusion: String,
     pub(crate) troubles: Vec<Problem>,
     earlier: Vec<Problem>,
+    /// `why` leaves out an empty list.
+    #[serde(default)]
+    pub(crate) stray: Vec<Problem>,
     pub(crate) gaps: Vec<Gap>,
 }
 
@@ -54,7 +57,7 @@ impl Problem {
 impl fmt::Display for Answer {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{}", self.conclusion)?;
-        for (when, problems) in [("", &self.troubles), ("earlier ", &self.earlier)] {
+        for (when, problems) in [("", &self.troubles), ("earlier ", &self.earlier), ("stray ", &self.stray)] {
             for problem @ Problem { count, state, .. } in problems {
                 write!(out, ", {when}{count} {} ({state})", problem.name().as_deref().unwrap_or("without a reason"))?;
             }

@@ -9,6 +9,7 @@ use tracer_failure_tests::cluster::wait_seconds;
 use tracer_harness::tally::Tally;
 use tracer_system::clock;
 
+use crate::answer::Answer;
 use crate::day::{ALERT_SECONDS, Day, QUESTION_FILE, count_seconds, report_progress, wait_until};
 use crate::monitoring::{self, PROMETHEUS, Series};
 use crate::objects::{EDGE, MONITORING, Namespace, POOLS};
@@ -99,6 +100,11 @@ impl RunningShop<'_> {
     fn survey(&self, tally: &mut Tally, folder: &str, since: Timestamp) -> Result<()> {
         report_progress(&format!("survey {folder}, since {since}"));
         tally.run_item(&format!("{folder}: the answers"), || self.check_answers(folder, since));
+        for (name, subject) in [("cluster", String::new()), ("gateway", self.day.name_workload(EDGE, "gateway"))] {
+            tally.run_item(&format!("{folder}: the {name}"), || {
+                check_strays(&self.day.ask_with_text(folder, &subject, since)?)
+            });
+        }
         tally.run_item(&format!("{folder}: the clients"), || self.check_clients(folder, since));
         tally.run_item(&format!("{folder}: undetermined flows"), || {
             check_undetermined(&monitoring::query(
@@ -113,10 +119,6 @@ impl RunningShop<'_> {
 
     fn check_answers(&self, folder: &str, since: Timestamp) -> Result<String> {
         let day = self.day;
-        // These two answers may list the requests of `stray`, which do fail.
-        for (name, subject) in [("the cluster", String::new()), ("the gateway", day.name_workload(EDGE, "gateway"))] {
-            println!("        {name}, not graded: {}", day.ask_with_text(folder, &subject, since)?);
-        }
         let mut subjects = vec!["shop.day.example".to_owned()];
         for namespace in self.namespaces.iter().filter(|own| QUIET.contains(&&*own.name)) {
             subjects.push(format!("--namespace={}", day.full_name(&namespace.name)));
@@ -168,6 +170,13 @@ impl RunningShop<'_> {
     }
 }
 
+/// Checks an answer that covers the failed calls of `stray`. It must have seen them, and have no problem.
+fn check_strays(answer: &Answer) -> Result<String> {
+    ensure!(matches!(&*answer.conclusion, "clear" | "incomplete"), "{answer}");
+    ensure!(!answer.stray.is_empty(), "the stray calls are missing: {answer}");
+    Ok(answer.to_string())
+}
+
 /// Returns whether an alert counts. A real outside client is no workload, so its node would report nothing. The look-ups
 /// of `stray` work, and count.
 fn is_noise(alert: &Series) -> bool {
@@ -208,6 +217,16 @@ mod tests {
             check_undetermined(&flows.map(|(class, count)| create_series(&json!({ "class": class }), count))).is_ok()
         };
         assert_eq!([(1, 100), (1, 99), (0, 0)].map(passes), [true, false, false]);
+    }
+
+    #[test]
+    fn stray_calls_must_be_seen_and_be_no_problem() {
+        let passes = |(conclusion, rows): (&str, usize)| {
+            let stray = vec![json!({ "state": "failing", "count": 3, "explanation": "" }); rows];
+            let answer = json!({ "conclusion": conclusion, "troubles": [], "earlier": [], "gaps": [], "stray": stray });
+            check_strays(&serde_json::from_value(answer).unwrap()).is_ok()
+        };
+        assert_eq!([("incomplete", 1), ("problems", 1), ("clear", 0)].map(passes), [true, false, false]);
     }
 
     #[test]
