@@ -29,6 +29,8 @@ type plan struct {
 	*flag.FlagSet
 	gap, jitter, limit, timeout *time.Duration
 	hold                        *string
+	// reconnect replaces a connection that remembers its failures.
+	reconnect func()
 
 	sync.Mutex
 	ok, failedFirst, failedLater int
@@ -81,6 +83,9 @@ func (p *plan) connectAndHold(send func(path string) (failure string, reused boo
 			break
 		} else if tries == 30 {
 			log.Fatalf("cannot hold a working connection: %s", failure)
+		}
+		if p.reconnect != nil {
+			p.reconnect()
 		}
 		time.Sleep(*p.gap)
 	}
