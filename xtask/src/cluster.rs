@@ -179,7 +179,8 @@ pub(crate) fn run_failure_tests(workspace: &Workspace, args: &ScenarioArgs) -> R
 
 /// Runs the same scenarios with daemons that start after the connections.
 pub(crate) fn run_late_failure_tests(workspace: &Workspace) -> Result<Tally> {
-    let flags = ["--late-daemons", "--healthy=60", "--lanes=6"].map(str::to_owned).to_vec();
+    let out = format!("--out={}", workspace.target_folder()?.join("late").display());
+    let flags = ["--late-daemons", "--healthy=60", "--lanes=6", "--tapes", out.as_str()].map(str::to_owned).to_vec();
     run_failure_tests(workspace, &ScenarioArgs { kubeconfig: None, flags })
 }
 

@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::OnceLock;
 
 use anyhow::{Result, anyhow, ensure};
 use clap::Parser;
@@ -93,10 +94,17 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
     let (mut tally, mut parts) = if options.late_daemons {
         let (mut tally, mut parts) = (Tally::default(), Vec::new());
         for (batch, life) in scenarios.chunks(options.lanes.into()).zip(1..) {
-            let restart = || cluster.check_daemons().and(cluster.restart_daemons(has_tapes.then_some(life)));
+            let checked = OnceLock::new();
+            let restart = || {
+                checked.get_or_init(|| cluster.check_daemons());
+                cluster.restart_daemons(has_tapes.then_some(life))
+            };
             let (batch_tally, batch_parts) =
                 run_batch(batch, &restart, |own, member, tally, parts| run_scenario(own, Some(member), tally, parts));
             tally += batch_tally;
+            if let Some(Err(error)) = checked.into_inner() {
+                tally.run_item(&format!("the daemons kept running until batch {life}"), || Err(error));
+            }
             parts.extend(batch_parts.into_iter().map(|part| tapes::TapePart { life, ..part }));
         }
         (tally, parts)
