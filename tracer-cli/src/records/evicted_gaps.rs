@@ -1,7 +1,7 @@
 //! Finds the time for which a recording has only its failure journal. That file lacks the records of gaps, so it proves
 //! that nothing failed only if `FILE.state` shows that there were none. Older daemons wrote their gaps to both files.
 
-use super::journal_text::{is_failure_journal, open_journal_text, split_lines, unrotated};
+use super::journal_text::{open_journal_text, split_lines, to_journal};
 use super::outages::Outages;
 use super::source_state::NoticeOrigin;
 use super::time_spans::TimeRange;
@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use tracer_api::{Outage, OutageCause};
+use tracer_api::{Gap, Outage, OutageCause};
+use tracer_istio::gap::GapKind;
 use tracer_recording::aggregate::LONGEST_DELAY;
 use tracer_recording::journal::{failure_journal, predecessor, state_file};
 use tracer_text::read_json;
@@ -21,15 +22,35 @@ const SAMPLE_LINES: usize = 8;
 
 /// `noticed` has the notices in the lines of the recording.
 pub(super) fn find_evicted_gaps(paths: &[PathBuf], noticed: &Outages) -> Outages {
-    let to_journal =
-        |path: &PathBuf| if is_failure_journal(path) { unrotated(path).with_extension("") } else { path.clone() };
     let mut outages = Outages::default();
-    for journal in paths.iter().map(to_journal).collect::<BTreeSet<_>>() {
+    for journal in paths.iter().map(|path| to_journal(path)).collect::<BTreeSet<_>>() {
         if let Some(outage) = find_in_journal(&journal, paths.contains(&journal), noticed) {
             outages.add(outage);
         }
     }
     outages
+}
+
+/// Returns a gap if a failure journal comes with neither its journal nor a state that has the time of its gaps.
+pub(super) fn find_lone_failure_journal(paths: &[PathBuf]) -> Option<Gap> {
+    let names: BTreeSet<PathBuf> = paths.iter().map(|path| restore_name(path)).collect();
+    let lone = paths.iter().find(|path| {
+        let journal = to_journal(&restore_name(path));
+        !names.contains(&journal)
+            && (read_state(&journal).is_empty() || read_first_lines(&failure_journal(&journal)).is_empty())
+    })?;
+    let says = format!("a failure journal lacks the records of what was not seen: {}", lone.display());
+    Some(Gap::new(GapKind::Window, says).with_remedy("keep FILE and FILE.state beside it, and pass FILE"))
+}
+
+/// Returns the absolute path that a file had before it was compressed.
+fn restore_name(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    if path.extension().is_some_and(|own| own == "gz" || own == "zst") { path.with_extension("") } else { path }
+}
+
+fn read_state(journal: &Path) -> Vec<Outage> {
+    split_lines(&read_sample(&state_file(journal))).filter_map(Outage::from_line).collect()
 }
 
 /// Without `is_read`, only the failure journal is a part of the recording.
@@ -41,7 +62,7 @@ fn find_in_journal(journal: &Path, is_read: bool, noticed: &Outages) -> Option<O
     }
     let latest = own.first().and_then(|line| line.time.checked_add(LONGEST_DELAY).ok()).unwrap_or(Timestamp::MAX);
     let beginning = own.iter().map(|line| line.time.min(latest)).max().unwrap_or_else(tracer_system::clock::wall);
-    let state: Vec<_> = split_lines(&read_sample(&state_file(journal))).filter_map(Outage::from_line).collect();
+    let state = read_state(journal);
     let gaps = if state.is_empty() && noticed.has_evicted_gaps(&first.node, TimeRange::ALL) {
         Outage::new(OutageCause::GapsWritten, &first.node, first.time, Timestamp::MAX)
     } else {

@@ -69,7 +69,7 @@ impl OpenedFiles {
     /// Returns the lines of a journal's state file, or of the state file at `path`. Call it before `open_set`: an older
     /// state admits at least as much.
     pub(super) fn read_state(&mut self, path: &Path) -> Result<Vec<String>, CommandError> {
-        let path = if is_state_file(path) { path.to_owned() } else { state_file(path) };
+        let path = if is_state_file(path) { path.to_owned() } else { state_file(&to_journal(path)) };
         let failed = |error| journal_error(&path, &error);
         let opened = path.is_file().then(|| self.open(path.clone())).transpose().map_err(failed)?;
         let Some((_, file)) = opened.flatten() else { return Ok(Vec::new()) };
@@ -102,6 +102,11 @@ pub(super) fn unrotated(path: &Path) -> PathBuf {
 
 pub(super) fn is_failure_journal(path: &Path) -> bool {
     unrotated(path).extension().is_some_and(|extension| extension == "failures")
+}
+
+/// Returns the journal to which a failure journal belongs. Any other path stays as it is.
+pub(super) fn to_journal(path: &Path) -> PathBuf {
+    if is_failure_journal(path) { unrotated(path).with_extension("") } else { path.to_owned() }
 }
 
 fn is_state_file(path: &Path) -> bool {

@@ -1,7 +1,7 @@
 //! What a source shows about itself while it is read, and the gaps that follow from that (`docs/records.md#gaps`).
 
 use super::daemon_history::{DaemonHistory, check_state, check_window, list_restarts};
-use super::evicted_gaps::find_evicted_gaps;
+use super::evicted_gaps::{find_evicted_gaps, find_lone_failure_journal};
 use super::outages::{Outages, leave_out};
 use super::peers::RemotePeers;
 use super::shed_pods::ShedPods;
@@ -328,7 +328,7 @@ impl SourceState {
         if let RecordSource::Journal(paths) = source
             && self.find_lack(source).is_none()
         {
-            found.extend(find_empty_journals(paths).map(|gap| (true, gap)));
+            found.extend(find_empty_journals(paths).chain(find_lone_failure_journal(paths)).map(|gap| (true, gap)));
             let evicted = find_evicted_gaps(paths, &self.outages);
             let gaps = evicted
                 .check(question.range)

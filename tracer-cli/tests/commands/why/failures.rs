@@ -244,6 +244,40 @@ fn a_time_with_only_the_failure_journal_is_clear_only_if_it_had_no_gaps() {
 }
 
 #[test]
+fn a_failure_journal_is_clear_only_with_its_journal_or_its_state() {
+    const LONE: &str = "a failure journal lacks the records";
+    let stopped = outage("stopped", 20, 20, 0);
+    // The errors of an application do not fail the guard.
+    let errors = [10, 20].map(|second| failure(&Flow { second, symptom: true, ..ROUTED }, 1, |_| ()));
+    for (files, state, gap) in [
+        (&["a.failures"][..], vec![], Some(LONE)),
+        (&["a.failures.1"], vec![], Some(LONE)),
+        (&["a.failures.gz"], vec![], Some(LONE)),
+        (&["a.failures", "b"], vec![], Some(LONE)),
+        (&["a.failures", "a"], vec![], None),
+        (&["a.failures"], vec![stopped.clone()], None),
+        (&["a.failures"], vec![outage("gaps-written", 12, 15, 0), stopped.clone()], Some("the failures are kept")),
+        (&["a.failures"], vec![outage("failures-unwritten", 12, 15, 1), stopped], Some("lacks records from")),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        for file in files {
+            fs::write(dir.path().join(file), join_lines(&errors)).unwrap();
+        }
+        if !state.is_empty() {
+            fs::write(dir.path().join("a.state"), join_lines(&state)).unwrap();
+        }
+        for name in ["why", "observe"] {
+            let mut program = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
+            program.current_dir(&dir).args([name, "--fail-on", "rejected", "--journal"]).args(files);
+            let output = program.output().unwrap();
+            let text = stdout(&output) + &stderr(&output);
+            assert_eq!(output.status.success(), gap.is_none(), "{name} {files:?} {state:?}: {text}");
+            assert!(gap.is_none_or(|gap| text.contains(gap)), "{name} {files:?} {state:?}: {text}");
+        }
+    }
+}
+
+#[test]
 fn a_notice_of_evicted_gaps_needs_no_state_and_ends_soon_after_the_journal_begins() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("flows.jsonl");
