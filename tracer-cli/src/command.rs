@@ -28,6 +28,7 @@ use clap::ValueEnum;
 use std::path::PathBuf;
 use tracer_api::{Candidate, Coverage, Gap, GuardStatus};
 use tracer_istio::gap::GapKind;
+use tracer_istio::verdict::Reason;
 
 /// The values of `--fail-on` and `--allow-gaps` of `explain`, `why` and `observe`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -42,9 +43,17 @@ impl ClassGuard {
         self.fail_on.iter().any(|code| code == class)
     }
 
-    /// Returns a gap if one of these candidates of observed flows would fail the guard.
-    fn find_open_outcome<'c>(&self, candidates: impl IntoIterator<Item = &'c Candidate>) -> Option<Gap> {
-        let Candidate { class, reason, .. } = candidates.into_iter().find(|own| self.fails_on(&own.class))?;
+    /// Returns a gap if an undetermined flow may have a class that fails the guard. `is_delivered` means that the flow
+    /// is known to have reached its server.
+    fn find_open_outcome(&self, reason: Option<&str>, candidates: &[Candidate], is_delivered: bool) -> Option<Gap> {
+        // With missing or contradicted facts, the candidates are only a prediction. A reason of a newer daemon may mean
+        // the same. A single candidate means that the owner of an address is unknown.
+        let is_exhaustive = reason.map_or(candidates.len() > 1, |reason| reason == Reason::NoPayload.code());
+        let (class, reason) = match candidates.iter().find(|own| self.fails_on(&own.class)) {
+            Some(Candidate { class, reason, .. }) => (&**class, &**reason),
+            None if is_exhaustive || is_delivered => return None,
+            None => (self.fail_on.first()?.as_str(), reason.unwrap_or("not all candidates are known")),
+        };
         let gap = Gap::new(GapKind::OpenOutcome, format!("an undetermined flow may be {class} ({reason})"));
         Some(gap.with_remedy("ask `mesh-tracer explain` about that flow"))
     }

@@ -5,7 +5,7 @@ mod record_text;
 use super::text::count;
 use super::{ClassGuard, RecordFormat};
 use crate::records::{Filters, RecordSource, RecordStream, SourceLine, SourceState, StreamEnd, StreamItem};
-use crate::records::{OpenReports, RecordedGaps, TimeQuestion, TimeRange, UnreadableGateways};
+use crate::records::{OpenReports, RecordStanding, RecordedGaps, TimeQuestion, TimeRange, UnreadableGateways};
 use jiff::Timestamp;
 use record_text::{compact_line, wide_block};
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,7 +71,8 @@ struct Observer<'o> {
     unmet: Option<Filters>,
     /// The classes of the records with a problem that pass the filters, also of those that `--last` leaves out.
     classes: BTreeSet<Code>,
-    open: OpenReports,
+    /// The undetermined reports, each with its gap for the guard.
+    open: OpenReports<Option<Gap>>,
     open_outcome: Option<Gap>,
     has_flow_losses: bool,
     unreadable: UnreadableGateways,
@@ -198,11 +199,9 @@ impl<'o> Observer<'o> {
             self.counts.hidden = self.counts.hidden.saturating_add(record.flow_count());
             return;
         }
-        let has_problem = record.has_problem() && !self.open.try_add(&record);
-        if has_problem && record.class == Class::Undetermined.code() && self.open_outcome.is_none() {
-            self.open_outcome = self.options.guard.find_open_outcome(&record.candidates);
-        }
-        if has_problem {
+        let gap = self.find_open_outcome(&record);
+        if record.has_problem() && !self.open.try_add(&record, &gap) {
+            self.open_outcome = self.open_outcome.take().or(gap);
             self.classes.insert(Class::from_code(&record.class).unwrap_or(Class::Undetermined).code().into());
         }
         self.selected += 1;
@@ -210,6 +209,14 @@ impl<'o> Observer<'o> {
         if limit.is_some_and(|limit| self.pending.len() > limit) {
             self.pending.pop_first();
         }
+    }
+
+    fn find_open_outcome(&self, record: &Record) -> Option<Gap> {
+        if record.class != Class::Undetermined.code() || !record.has_problem() {
+            return None;
+        }
+        let is_delivered = record.symptom.is_some() || RecordStanding::of(record) == RecordStanding::Working;
+        self.options.guard.find_open_outcome(record.reason.as_deref(), &record.candidates, is_delivered)
     }
 
     /// Writes the pending records. If the output is closed, a guard reads on, unless its source has no end.
@@ -237,7 +244,7 @@ impl<'o> Observer<'o> {
         let end = end.unwrap_or_default();
         self.source.add_end(&end);
         self.classes.extend((!self.open.is_empty()).then(|| Class::Undetermined.code().into()));
-        self.open_outcome = self.open_outcome.or_else(|| options.guard.find_open_outcome(self.open.candidates()));
+        self.open_outcome = self.open_outcome.or_else(|| self.open.values().find_map(Clone::clone));
         let mut coverage = self.find_coverage();
         if is_unfinished {
             coverage.add(Gap::new(GapKind::Window, "the command was interrupted").with_remedy("let it finish"));

@@ -49,7 +49,9 @@ struct FlowFeed {
     unreadable: UnreadableGateways,
     gaps: RecordedGaps,
     unread_lookups: UnreadLookups,
-    open: OpenReports,
+    /// The undetermined reports. Those without a gap are problems.
+    open: OpenReports<Option<Gap>>,
+    lasting_gap: Option<Gap>,
     /// The latest conclusion that was sent.
     sent: Option<PageConclusion>,
 }
@@ -119,6 +121,7 @@ pub(super) async fn stream_records(
         gaps: RecordedGaps::default(),
         unread_lookups: UnreadLookups::default(),
         open: OpenReports::default(),
+        lasting_gap: None,
         sent: None,
     };
     tokio::spawn(async move {
@@ -206,10 +209,13 @@ impl FlowFeed {
             let standing = record.has_problem().then(|| RecordStanding::of(record));
             let is_application = record.traffic == "app";
             self.has_problems |=
-                is_application && standing == Some(RecordStanding::Failed) && !self.open.try_add(record);
+                is_application && standing == Some(RecordStanding::Failed) && !self.open.try_add(record, &None);
             if is_application && standing == Some(RecordStanding::Unproven) {
                 let [from, to] = RecordEndpoint::both(record).map(|endpoint| endpoint.short_name());
-                self.open.add_unproven(record, describe_unproven(&from, &to, &record.id));
+                let gap = Some(describe_unproven(&from, &to, &record.id));
+                if !self.open.try_add(record, &gap) {
+                    self.lasting_gap = gap;
+                }
             }
             let excuse = standing.filter(|_| self.concludes).and_then(|standing| match standing {
                 RecordStanding::Failed => None,
@@ -248,7 +254,7 @@ impl FlowFeed {
         state.cover(source, question, false, &mut coverage);
         coverage.extend(state.find_other_nodes(source, question.range));
         coverage.extend(self.unreadable.find_gap().into_iter().chain(self.gaps.find_gaps()));
-        coverage.extend(self.open.find_gap());
+        coverage.extend(self.lasting_gap.clone().or_else(|| self.open.values().find_map(Clone::clone)));
         coverage.extend(self.unread_lookups.find_gaps(state, source, question.range));
         let shed = (!state.shed.all().is_empty()).then(|| {
             let mut others = coverage.clone();
@@ -260,7 +266,7 @@ impl FlowFeed {
         let concluded = PageConclusion {
             shed,
             gaps: coverage.gaps(),
-            conclusion: coverage.conclude(self.has_problems || !self.open.is_empty()).code(),
+            conclusion: coverage.conclude(self.has_problems || self.open.values().any(Option::is_none)).code(),
             all_clear: find_reassurance(&coverage),
             nodes: state.statuses.iter().map(|status| status.node.to_string()).collect(),
             until: state

@@ -99,7 +99,7 @@ pub(super) struct SubjectFlows {
 pub(super) struct SubjectFindings {
     pub(super) problems: Vec<Problem>,
     pub(super) strays: Vec<Problem>,
-    /// Present if an application's flow is `RecordStanding::Unproven`. For a guard, one of its candidates must fail it.
+    /// Present if an application's flow is `RecordStanding::Unproven`. For a guard, a possible outcome must fail it.
     pub(super) gap: Option<Gap>,
 }
 
@@ -463,7 +463,8 @@ impl SubjectFlows {
         let unproven = unproven.map(|report| &self.table.series[report.series]).filter(|own| {
             let codes = own.key.problem.candidates.iter().cloned();
             let candidates: Vec<_> = codes.map(|(class, reason, cause)| Candidate { class, reason, cause }).collect();
-            guard.fail_on.is_empty() || candidates.is_empty() || guard.find_open_outcome(&candidates).is_some()
+            guard.fail_on.is_empty()
+                || guard.find_open_outcome(own.key.problem.reason.as_deref(), &candidates, false).is_some()
         });
         let newest =
             unproven.filter(|own| own.key.problem.traffic == "app").max_by_key(|own| (own.newest.time, &own.newest.id));

@@ -96,9 +96,10 @@ pub(super) fn watch_clients<'s>(
 
 /// Returns a gap if the guard would pass undetermined flows that may have a class for which it fails.
 pub(super) fn find_open_outcome(answer: &WhyAnswer, guard: &ClassGuard) -> Option<Gap> {
-    let open = answer.troubles.iter().filter(|problem| problem.class == "undetermined");
+    let mut open = answer.troubles.iter().filter(|problem| problem.class == "undetermined");
     let is_failed = answer.troubles.iter().any(|problem| guard.fails_on(&problem.class));
-    guard.find_open_outcome(open.flat_map(|problem| &problem.candidates)).filter(|_| !is_failed)
+    open.find_map(|own| guard.find_open_outcome(own.reason.as_deref(), &own.candidates, own.symptom.is_some()))
+        .filter(|_| !is_failed)
 }
 
 /// Returns the failures that the probes cannot see.

@@ -3,6 +3,7 @@
 use super::flow_records::*;
 use super::retries::changed;
 use serde_json::{Value, json};
+use std::process::Command;
 
 const OPEN: Flow = Flow { class: "undetermined", reason: None, outcome: "established", ..ROUTED };
 const REASONS: [&str; 4] = ["app-not-listening", "plaintext-to-strict", "server-first-stall", "authorization-denied"];
@@ -115,13 +116,33 @@ fn a_scrape_of_a_replaced_daemon_is_a_problem_only_if_it_lasts() {
 }
 
 #[test]
-fn an_unproven_flow_stops_a_guard_only_if_a_candidate_would() {
-    for (class, reason, conclusion) in
-        [("rejected", REASONS[0], "incomplete"), ("mesh-routed", "host-balanced", "clear")]
-    {
-        let lines = [open_flow(&json!({"candidates": [{"class": class, "reason": reason, "cause": null}]}))];
-        assert_eq!(ask_guard(&lines, &[])["conclusion"], conclusion);
-        assert_eq!(answer(&why_at_end(journal(&lines).path(), &["-o", "json"]))["conclusion"], "incomplete");
+fn working_candidates_pass_a_guard_only_if_they_are_exhaustive() {
+    let working =
+        ["host-balanced", "service-vip"].map(|own| json!({"class": "mesh-routed", "reason": own, "cause": null}));
+    for (reason, count, is_exhaustive) in [
+        (None, 2, true),
+        (Some("no-payload"), 0, true),
+        (None, 1, false),
+        (None, 0, false),
+        (Some("facts-missing"), 2, false),
+        (Some("facts-contradict-evidence"), 2, false),
+        (Some("of-a-newer-daemon"), 2, false),
+    ] {
+        for (mut fields, is_answered) in [
+            (json!({}), false),
+            (json!({"outcome": "reset", "handshake": "0000000100000002"}), false),
+            (json!({"bytes_received": 9, "evidence": evidence("first-bytes", "HTTP 200 from upstream")}), true),
+        ] {
+            (fields["reason"], fields["candidates"]) = (json!(reason), json!(working[..count]));
+            let file = journal(&[open_flow(&fields)]);
+            for name in ["why", "observe"] {
+                let mut program = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
+                program.args([name, "--fail-on", "rejected", "--allow-gaps", "node", "--journal"]).arg(file.path());
+                let output = program.output().unwrap();
+                let (text, passes) = (stdout(&output) + &stderr(&output), is_exhaustive || is_answered);
+                let found = (output.status.success(), text.contains("gap (open-outcome)"));
+                assert_eq!(found, (passes, !passes), "{name} {fields}: {text}");
+            }
+        }
     }
-    assert_eq!(ask_guard(&[open_flow(&json!({"candidates": []}))], &[])["conclusion"], "incomplete");
 }
