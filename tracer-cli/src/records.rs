@@ -4,6 +4,7 @@
 
 mod daemon_history;
 mod daemon_stream;
+mod deleted_namespaces;
 mod evicted_gaps;
 mod filter;
 mod journal_index;
@@ -16,6 +17,7 @@ mod standing;
 pub(crate) mod names;
 mod outages;
 mod peers;
+mod proxy_pools;
 mod recorded_gaps;
 mod shed_pods;
 mod source_state;
@@ -30,11 +32,13 @@ pub use filter::{Filter, FilterCondition, Filters, PodName};
 pub use stdin_copy::StdinCopy;
 pub use store::{RecordStore, StoreUrl};
 
+pub(crate) use deleted_namespaces::{find_client_namespace, find_deleted_namespaces};
 pub(crate) use journal_index::JournalIndex;
 pub(crate) use journal_text::find_empty_journals;
 pub(crate) use lookups::UnreadLookups;
 pub(crate) use merge::{ReportTraits, rank_gateway, shared_handshake};
 pub(crate) use open_reports::OpenReports;
+pub(crate) use proxy_pools::{ClientCalls, ProxyPool, find_complete_since, list_server_names};
 pub(crate) use recorded_gaps::RecordedGaps;
 pub(crate) use source_state::{SourceState, blind_gap, list_nodes};
 pub(crate) use standing::{RecordStanding, describe_unproven};
@@ -231,6 +235,11 @@ impl RecordStream {
     /// Returns a message for each node that has been missing so far.
     pub(crate) fn missing_nodes(&self) -> Vec<String> {
         if let Self::AllNodes(stream) = self { stream.missing.values().cloned().collect() } else { Vec::new() }
+    }
+
+    /// Returns the number of nodes in the facts of the played tapes that have a part of `range`.
+    pub(crate) fn count_tape_nodes(&self, range: TimeRange) -> Option<u64> {
+        if let Self::Tape(stream) = self { Some(stream.count_nodes(range)) } else { None }
     }
 
     /// Returns the next item. Cancel safe.

@@ -3,6 +3,7 @@
 //! The server listens on loopback only. Other users of the machine can connect to loopback too, so the URL of the page
 //! contains a secret.
 
+mod findings;
 mod flow_feed;
 
 use super::impact::{ImpactSource, impact_of_text};

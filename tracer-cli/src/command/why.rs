@@ -209,7 +209,7 @@ async fn find_answer(
     // A problem that is left out must not prevent the search for earlier ones.
     let omits_deleted = !all && options.time.until.is_none();
     if omits_deleted {
-        deleted::remove_problems(source, daemons.as_ref(), &subject, &mut answer).await?;
+        deleted::remove_problems(source, daemons.as_ref(), &subject, &mut answer).await;
     }
     // A client in back-off, or with a connection that hangs, has no record in a short time range.
     let before = TimeRange { since: since.checked_sub(LOOK_BACK).unwrap_or(since), until: since };
@@ -230,7 +230,7 @@ async fn find_answer(
         add_fixes(source, daemons.as_ref(), &mut answer.earlier).await?;
         answer.earlier.retain(state::may_remain);
         if omits_deleted && !answer.earlier.is_empty() {
-            deleted::remove_problems(source, daemons.as_ref(), &subject, &mut answer).await?;
+            deleted::remove_problems(source, daemons.as_ref(), &subject, &mut answer).await;
         }
     }
     let lacks_nodes = matches!(source, RecordSource::Socket(_)) && result.count_cluster_nodes() > Some(1);

@@ -56,6 +56,13 @@ impl<'r> RecordNames<'r> {
         self.gateway.into_iter().flat_map(GatewayVisit::backend_names)
     }
 
+    /// Returns the called workload and Service as `namespace/name`, or `None` if neither a pod nor a Service was called.
+    pub(crate) fn called_names(self) -> Option<[Option<String>; 2]> {
+        let EndpointNames { namespace, pod, pod_unknown, workload, service, .. } = self.server;
+        let workload = pod.and(namespace.zip(workload)).map(|(namespace, name)| format!("{namespace}/{name}"));
+        (workload.is_some() || pod_unknown == Some("service")).then(|| [workload, service.map(str::to_owned)])
+    }
+
     /// Returns the namespace and the name of the called Service.
     pub(crate) fn service(self) -> Option<(&'r str, &'r str)> {
         self.server.service?.split_once('/')

@@ -176,6 +176,12 @@ impl SourceState {
         facts.filter(|facts| facts.kind == Kind::Node.name()).map(|facts| facts.objects).max()
     }
 
+    /// Returns whether every node of the cluster was read. `tape_nodes` is the number of nodes in the facts of tapes.
+    pub(crate) fn has_all_nodes(&self, tape_nodes: Option<u64>) -> bool {
+        let read = self.nodes().len() as u64;
+        self.count_cluster_nodes().or(tape_nodes).is_some_and(|nodes| (1..=read).contains(&nodes))
+    }
+
     /// Returns the gap if the records show a pod on a node that was not read.
     pub(crate) fn find_unseen_peer(&self) -> Option<Gap> {
         let peer = self.peers.find_unseen(self.full_spans.as_ref().unwrap_or(&self.spans).shared(TimeRange::ALL))?;

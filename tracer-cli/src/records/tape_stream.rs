@@ -1,11 +1,14 @@
 //! The records from the replay of tapes.
 
-use super::{SourceLine, StreamEnd, StreamItem, is_stdin};
+use super::{SourceLine, StreamEnd, StreamItem, TimeRange, is_stdin};
 use anyhow::anyhow;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use tracer_istio::mesh::facts::Kind;
+use tracer_istio::net::Name;
 use tracer_program::exit::CommandError;
 use tracer_recording::replay::{JoinedReplay, PlayedTape, ReplayItem};
 use tracer_recording::tape::TapeReader;
@@ -24,6 +27,8 @@ impl<T: Read + Send + std::fmt::Debug> TapeInput for T {}
 pub(crate) struct TapeStream {
     replay: Box<TapeReplay>,
     played: Vec<Arc<PlayedTape>>,
+    /// The nodes in the facts of each of `played`.
+    nodes: Vec<Vec<Name>>,
     line_count: u32,
 }
 
@@ -46,7 +51,12 @@ pub(crate) fn open_tapes(paths: &[PathBuf]) -> Result<TapeReplay, CommandError> 
 
 impl TapeStream {
     pub(super) fn open(paths: &[PathBuf]) -> Result<Self, CommandError> {
-        Ok(Self { replay: Box::new(open_tapes(paths)?), played: Vec::new(), line_count: 0 })
+        Ok(Self { replay: Box::new(open_tapes(paths)?), played: Vec::new(), nodes: Vec::new(), line_count: 0 })
+    }
+
+    pub(super) fn count_nodes(&self, range: TimeRange) -> u64 {
+        let in_range = self.played.iter().zip(&self.nodes).filter(|(tape, _)| range.has_part_of(tape));
+        in_range.flat_map(|(_, nodes)| nodes).collect::<BTreeSet<_>>().len() as u64
     }
 
     /// Returns the next item. This is cancel safe, because the only `await` comes before a record is taken from the
@@ -61,7 +71,10 @@ impl TapeStream {
                 ReplayItem::Record(record) => {
                     return StreamItem::Line(SourceLine::new(record.line().trim_end().to_owned()));
                 }
-                ReplayItem::End(tape, ..) => self.played.push(tape.into()),
+                ReplayItem::End(tape, facts, _) => {
+                    self.nodes.push(facts.keys(Kind::Node).iter().map(|key| key.name.clone()).collect());
+                    self.played.push(tape.into());
+                }
             }
         }
         StreamItem::End(StreamEnd::Tapes(self.played.clone()))

@@ -261,13 +261,47 @@ fn concludes_from_the_records_and_reassures_only_without_a_gap() {
         let open = open_flow(&json!({"id": "n1-1-2", "reporter": own, "handshake": handshake}));
         let mut peer: Value = serde_json::from_str(&good).unwrap();
         (peer["reporter"], peer["handshake"]) = (json!(other), json!(handshake));
-        assert_eq!(conclude(format!("{good}{open}\n")), json!(["incomplete", null, "open-outcome"]), "{own}");
+        assert_eq!(conclude(format!("{open}\n")), json!(["incomplete", null, "open-outcome"]), "{own}");
         assert_eq!(conclude(format!("{open}\n{peer}\n"))[0], "clear", "{own}");
         assert_eq!(conclude(format!("{peer}\n{open}\n"))[0], "clear", "{own}");
     }
     assert_eq!(conclude(String::new()), json!(["incomplete", null, "never-seen"]));
     assert_eq!(conclude(good.clone() + &lost(1, 2, 0) + "\n"), json!(["incomplete", null, "events-lost"]));
     assert_eq!(conclude(good + "{\"concluded\":{}}\n"), json!(["incomplete", null, "lines-skipped"]));
+}
+
+#[test]
+fn lets_the_node_of_the_client_judge_a_pooled_connection() {
+    let conclude = |daemon: FakeDaemon| read_conclusion(&PageProcess::open(&daemon))[0].clone();
+    let [pooled, own] = ["destination", "source"]
+        .map(|side| open_flow(&json!({"id": "n1-1-2", "reporter": side, "seen_from": "middle", "bytes_sent": 0})));
+    let [call, other] = [ROUTED, Flow { server: "shop/stock-0", ..ROUTED }].map(|flow| record(&flow));
+    for (first, second, conclusion) in [
+        (&pooled, &call, "clear"),
+        (&call, &pooled, "clear"),
+        (&pooled, &other, "incomplete"),
+        (&own, &call, "incomplete"),
+    ] {
+        let lines = format!("{first}\n{second}\n");
+        assert_eq!(conclude(FakeDaemon::start(lines.clone(), String::new())), conclusion, "{lines}");
+    }
+    let lossy = pooled.replace(r#""events_lost":0"#, r#""events_lost":1"#);
+    for (line, conclusion) in [(pooled, "clear"), (lossy, "incomplete"), (own, "incomplete")] {
+        assert_eq!(conclude(FakeDaemon::start_alone(format!("{line}\n"))), conclusion, "{line}");
+    }
+}
+
+#[test]
+fn leaves_out_the_clients_of_a_deleted_namespace() {
+    let conclude = |backlog: String, args: &[&str]| {
+        let daemon = FakeDaemon::start(backlog, String::new());
+        read_conclusion(&PageProcess::spawn(&mut page_command(&daemon.socket(), args)))[0].clone()
+    };
+    let gone = record(&Flow { client: "deleted/cart-0", ..REJECTED }) + "\n";
+    let living = record(&Flow { id: 2, server: "deleted/web-0", ..REJECTED }) + "\n";
+    assert_eq!(conclude(gone.clone(), &[]), "clear");
+    assert_eq!(conclude(gone.clone(), &["--until", "2026-11-24T04:30:00Z"]), "problems");
+    assert_eq!(conclude(gone + &living, &[]), "problems");
 }
 
 #[test]

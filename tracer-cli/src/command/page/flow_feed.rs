@@ -1,14 +1,16 @@
 //! Streams the records of a source to one browser, together with what the server concludes from them.
 
+use super::findings::FeedFindings;
 use crate::client::{DaemonClient, parse_status};
 use crate::records::{
-    OpenReports, RecordEndpoint, RecordSource, RecordStanding, RecordStream, RecordedGaps, SourceLine, SourceState,
-    StreamEnd, StreamItem, TimeQuestion, UnreadLookups, UnreadableGateways, describe_unproven,
+    RecordSource, RecordStanding, RecordStream, RecordedGaps, SourceLine, SourceState, StreamEnd, StreamItem,
+    TimeQuestion, UnreadLookups, UnreadableGateways, find_complete_since, find_deleted_namespaces,
 };
 use futures_util::FutureExt;
 use hyper::body::{Body, Bytes, Frame};
 use jiff::Timestamp;
 use serde::Serialize;
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,6 +19,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tracer_api::{AllClear, Backlog, Code, Conclusion, Coverage, Gap, Line, ObserveRequest, Refusal, Shedding};
 use tracer_istio::gap::GapKind;
+use tracer_istio::net::Name;
 use tracer_program::exit::CommandError;
 
 /// The capacity of the channel that carries records to one browser. Each item is a chunk of several lines.
@@ -25,6 +28,8 @@ const MAX_WAITING_CHUNKS: usize = 8;
 const CHUNK_SIZE: usize = 64 << 10;
 /// The time between two requests for the status of the daemons.
 const STATUS_INTERVAL: Duration = Duration::from_secs(15);
+/// The longest time for which the records wait while a daemon is asked for deleted namespaces.
+const NAMESPACE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A response body that streams the lines of a `RecordSource`.
 #[derive(Debug)]
@@ -37,6 +42,7 @@ type Statuses = Vec<Result<String, CommandError>>;
 
 struct FlowFeed {
     source: RecordSource,
+    daemons: Option<Arc<DaemonClient>>,
     question: TimeQuestion,
     stream: RecordStream,
     state: SourceState,
@@ -45,13 +51,13 @@ struct FlowFeed {
     /// Whether the backlog and the first statuses are still to come.
     awaits: [bool; 2],
     has_records: bool,
-    has_problems: bool,
+    has_flow_losses: bool,
+    /// Whether the next conclusion needs a new look at the namespaces.
+    needs_namespaces: bool,
     unreadable: UnreadableGateways,
     gaps: RecordedGaps,
     unread_lookups: UnreadLookups,
-    /// The undetermined reports. Those without a gap are problems.
-    open: OpenReports<Option<Gap>>,
-    lasting_gap: Option<Gap>,
+    findings: FeedFindings,
     /// The latest conclusion that was sent.
     sent: Option<PageConclusion>,
 }
@@ -67,6 +73,9 @@ struct PageConclusion {
     nodes: Vec<String>,
     /// The end of the time that the daemons or the tapes cover.
     until: Option<Timestamp>,
+    /// The deleted namespaces, whose clients' failures do not count.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    deleted_namespaces: BTreeSet<Name>,
     /// Present if pods were past their budget.
     #[serde(skip_serializing_if = "Option::is_none")]
     shed: Option<ShedConclusion>,
@@ -101,7 +110,7 @@ pub(super) async fn stream_records(
     let stream = RecordStream::open(source, request).await?;
     let ((sender, chunks), (status_sender, statuses)) = (channel(MAX_WAITING_CHUNKS), channel(1));
     let (source, state, awaits) = (source.clone(), SourceState::default(), [true, daemons.is_some()]);
-    if let Some(daemons) = daemons.filter(|_| concludes) {
+    if let Some(daemons) = daemons.clone().filter(|_| concludes) {
         tokio::spawn(async move {
             while !status_sender.is_closed() && status_sender.send(daemons.statuses().await).await.is_ok() {
                 tokio::time::sleep(STATUS_INTERVAL).await;
@@ -110,18 +119,19 @@ pub(super) async fn stream_records(
     }
     let mut feed = FlowFeed {
         source,
+        daemons,
         question,
         stream,
         state,
         concludes,
         awaits,
         has_records: false,
-        has_problems: false,
+        has_flow_losses: false,
+        needs_namespaces: true,
         unreadable: UnreadableGateways::default(),
         gaps: RecordedGaps::default(),
         unread_lookups: UnreadLookups::default(),
-        open: OpenReports::default(),
-        lasting_gap: None,
+        findings: FeedFindings::default(),
         sent: None,
     };
     tokio::spawn(async move {
@@ -177,7 +187,10 @@ impl FlowFeed {
                 // Add all lines that are available without waiting.
                 next = (end.is_none() && chunk.len() < CHUNK_SIZE).then(|| self.stream.next().now_or_never()).flatten();
             }
-            self.add_conclusion(&mut chunk);
+            if self.concludes && !self.awaits.contains(&true) {
+                self.check_namespaces().await;
+                self.add_conclusion(&mut chunk);
+            }
             if !chunk.is_empty() && sender.send(chunk.into()).await.is_err() {
                 return None;
             }
@@ -191,7 +204,7 @@ impl FlowFeed {
         let range = self.question.range;
         self.state.add_line(&line, range);
         if let Ok(Line::Record(record)) = &line.parsed {
-            self.open.settle(record);
+            self.findings.open.settle(record);
         }
         line.retain_folded(|flow| range.contains(flow.time));
         if let Ok(Line::Record(record)) = &line.parsed {
@@ -207,16 +220,8 @@ impl FlowFeed {
             self.unreadable.add(record.gateway.as_deref());
             self.unread_lookups.add_record(record);
             let standing = record.has_problem().then(|| RecordStanding::of(record));
-            let is_application = record.traffic == "app";
-            self.has_problems |=
-                is_application && standing == Some(RecordStanding::Failed) && !self.open.try_add(record, &None);
-            if is_application && standing == Some(RecordStanding::Unproven) {
-                let [from, to] = RecordEndpoint::both(record).map(|endpoint| endpoint.short_name());
-                let gap = Some(describe_unproven(&from, &to, &record.id));
-                if !self.open.try_add(record, &gap) {
-                    self.lasting_gap = gap;
-                }
-            }
+            self.findings.add(record, standing);
+            self.has_flow_losses |= record.events_lost > 0;
             let excuse = standing.filter(|_| self.concludes).and_then(|standing| match standing {
                 RecordStanding::Failed => None,
                 RecordStanding::Stray => Some("stray"),
@@ -233,7 +238,7 @@ impl FlowFeed {
     }
 
     fn set_statuses(&mut self, statuses: Statuses) {
-        self.awaits[1] = false;
+        (self.awaits[1], self.needs_namespaces) = (false, true);
         (self.state.statuses, self.state.missing_nodes) = (Vec::new(), self.stream.missing_nodes());
         for status in statuses {
             match status.and_then(|line| parse_status(&line)) {
@@ -243,18 +248,28 @@ impl FlowFeed {
         }
     }
 
-    /// Appends the conclusion if it has changed.
-    fn add_conclusion(&mut self, chunk: &mut String) {
-        if !self.concludes || self.awaits.contains(&true) {
+    /// Updates the deleted namespaces. With `--until`, the question is about a time in which they may have existed.
+    async fn check_namespaces(&mut self) {
+        if !std::mem::take(&mut self.needs_namespaces) || self.question.is_until_given {
             return;
         }
+        let search = find_deleted_namespaces(&self.source, self.daemons.as_deref(), self.findings.list_namespaces());
+        let limit = if self.daemons.is_some() { NAMESPACE_TIMEOUT } else { Duration::MAX };
+        self.findings.deleted_namespaces = tokio::time::timeout(limit, Box::pin(search)).await.unwrap_or_default();
+    }
+
+    /// Appends the conclusion if it has changed.
+    fn add_conclusion(&mut self, chunk: &mut String) {
         let Self { source, question, state, .. } = self;
         let lack = (!self.has_records).then(|| Gap::new(GapKind::NeverSeen, "no connection was seen"));
         let mut coverage = Coverage::new(state.find_lack(source).or(lack));
         state.cover(source, question, false, &mut coverage);
         coverage.extend(state.find_other_nodes(source, question.range));
         coverage.extend(self.unreadable.find_gap().into_iter().chain(self.gaps.find_gaps()));
-        coverage.extend(self.lasting_gap.clone().or_else(|| self.open.values().find_map(Clone::clone)));
+        let is_watched = !self.has_flow_losses
+            && state.has_all_nodes(self.stream.count_tape_nodes(question.range))
+            && find_complete_since(state, &self.gaps, source, question).is_some();
+        coverage.extend(self.findings.find_gap(is_watched));
         coverage.extend(self.unread_lookups.find_gaps(state, source, question.range));
         let shed = (!state.shed.all().is_empty()).then(|| {
             let mut others = coverage.clone();
@@ -265,8 +280,9 @@ impl FlowFeed {
         coverage.extend(state.shed.find_gaps(|_| true));
         let concluded = PageConclusion {
             shed,
+            deleted_namespaces: self.findings.deleted_namespaces.clone(),
             gaps: coverage.gaps(),
-            conclusion: coverage.conclude(self.has_problems || self.open.values().any(Option::is_none)).code(),
+            conclusion: coverage.conclude(self.findings.has_problems(is_watched)).code(),
             all_clear: find_reassurance(&coverage),
             nodes: state.statuses.iter().map(|status| status.node.to_string()).collect(),
             until: state

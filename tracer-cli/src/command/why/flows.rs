@@ -18,8 +18,8 @@ use super::tries::{ClientWatch, judge_tries};
 use crate::command::ClassGuard;
 use crate::records::names::RecordNames;
 use crate::records::{
-    RecordStanding, RecordedGaps, ReportTraits, SourceLine, SourceState, TimeRange, UnreadLookups, describe_unproven,
-    shared_handshake,
+    ClientCalls, RecordStanding, RecordedGaps, ReportTraits, SourceLine, SourceState, TimeRange, UnreadLookups,
+    describe_unproven, shared_handshake,
 };
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -86,6 +86,7 @@ pub(super) struct SubjectFlows {
     other_successes: Vec<Success>,
     table: SeriesTable,
     routes: ClientRoutes,
+    calls: ClientCalls,
     matches: NameMatches,
     nodes: BTreeSet<Name>,
     backing_workloads: BTreeSet<(String, String)>,
@@ -225,6 +226,7 @@ impl SubjectFlows {
         if record.is_lookup_notice() {
             return CallTraits { call, route: None, series: None };
         }
+        self.calls.add(record);
         let route = self.routes.add(call, &record.into(), (&record.class, record.reason.as_deref()), is_http(record));
         let series = (record.is_failure() || record.has_problem()).then(|| self.table.find_series(record));
         CallTraits { call, route, series }
@@ -450,7 +452,7 @@ impl SubjectFlows {
             let is_own_host = own.key.host.as_ref().is_some_and(|host| watch.subject.is_host(host));
             is_own_host && !self.has_served_host || watch.subject.is_address(own.client_ip)
         });
-        judge_tries(&self.table.series, &self.routes, watch, &mut reports);
+        judge_tries(&self.table.series, &self.routes, &self.calls, watch, &mut reports);
         let healthy = self.flows.iter().filter(|(id, _)| !self.flows_with_failures.contains(id));
         let folded = self.folds.find_successes(&reports, watch.sampled, &self.flows_with_failures);
         let others = folded.into_iter().chain(self.other_successes.iter().copied());

@@ -5,7 +5,7 @@ use super::subject::{ALL_PODS, Subject};
 use super::tries::ClientWatch;
 use crate::command::ClassGuard;
 use crate::command::text::count;
-use crate::records::{RecordSource, TimeQuestion, list_nodes};
+use crate::records::{RecordSource, TimeQuestion, find_complete_since, list_nodes};
 use jiff::Timestamp;
 use tracer_api::{Coverage, Gap, Limitation, PodPlaces, ProblemState, WhyAnswer};
 use tracer_istio::gap::GapKind;
@@ -61,35 +61,12 @@ pub(super) fn watch_clients<'s>(
     question: TimeQuestion,
     now: Timestamp,
 ) -> ClientWatch<'s> {
-    use GapKind::{
-        EventsLost, FirstBytes, GrpcStatus, HookOff, LaterRequests, LinesSkipped, Node, NotReady, RecordsLost,
-        SocketsUntracked, Status,
-    };
-    const HIDING: [GapKind; 11] = [
-        EventsLost,
-        FirstBytes,
-        GrpcStatus,
-        HookOff,
-        LaterRequests,
-        LinesSkipped,
-        Node,
-        NotReady,
-        RecordsLost,
-        SocketsUntracked,
-        Status,
-    ];
-    let mut coverage = Coverage::new(None);
-    result.state.cover(source, &question, false, &mut coverage);
-    coverage.extend(result.gaps.find_gaps());
-    let may_hide = coverage.gaps().iter().any(|gap| HIDING.iter().any(|kind| gap.code == kind.code()));
-    let covered = result.state.covered(source, question.range).filter(|_| !may_hide && result.flow_losses == 0);
-    let read = result.state.nodes().len() as u64;
-    let has_all_nodes = result.count_cluster_nodes().is_some_and(|nodes| (1..=read).contains(&nodes));
     ClientWatch {
         subject,
         sampled: result.state.shed.failing(),
-        complete_since: covered.map(|covered| covered.since),
-        has_all_nodes,
+        complete_since: find_complete_since(&result.state, &result.gaps, source, &question)
+            .filter(|_| result.flow_losses == 0),
+        has_all_nodes: result.state.has_all_nodes(result.tape_nodes),
         now,
     }
 }

@@ -66,11 +66,6 @@ impl ClientRoutes {
         &self.routes[index]
     }
 
-    /// Returns whether the client's node has reported any call to the server of a destination's series.
-    pub(super) fn has_any(&self, series: &Series) -> bool {
-        self.to_server(series).next().is_some()
-    }
-
     /// Returns the route behind a destination's series: the one with its port, or else the only one that may have it.
     pub(super) fn find(&self, series: &Series) -> Option<usize> {
         let same_port = self.to_server(series).find(|index| Some(self.routes[*index].port) == series.pod_port);
@@ -91,13 +86,10 @@ impl ClientRoutes {
 impl ClientRoute {
     /// Returns `None` for a server that is neither a pod nor a Service.
     fn new(names: &RecordNames<'_>) -> Option<Self> {
-        let server = names.server;
-        let workload = server.pod.and(server.namespace.zip(server.workload));
-        let workload = workload.map(|(namespace, name)| format!("{namespace}/{name}"));
-        let called_service = server.service.filter(|_| server.pod_unknown == Some("service"));
-        let name = workload.clone().or(called_service.map(|service| format!("svc/{service}")))?;
-        let port = server.port?;
-        let server_names = [workload, server.service.map(str::to_owned)];
+        let server_names = names.called_names()?;
+        let [workload, service] = &server_names;
+        let name = workload.clone().or(service.as_ref().map(|service| format!("svc/{service}")))?;
+        let port = names.server.port?;
         Some(Self { to: format!("{name}:{port}"), server_names, port, verdict: None, is_http: false })
     }
 

@@ -5,7 +5,7 @@
 
 use super::call::{FlowOrder, ObservedCall};
 use crate::command::text::describe_response;
-use crate::records::{RecordEndpoint, RecordStanding, describe_lookup, rank_gateway};
+use crate::records::{ProxyPool, RecordEndpoint, RecordStanding, describe_lookup, list_server_names, rank_gateway};
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -43,6 +43,8 @@ pub(super) struct Series {
     pub(super) server_pod: Option<Name>,
     /// The port of that pod. `None` if the client called a Service, whose port can differ.
     pub(super) pod_port: Option<u16>,
+    /// Present if these are undetermined connections of a sidecar.
+    pub(super) open_pool: Option<ProxyPool>,
     pub(super) has_sidecar_client: bool,
     pub(super) has_gateway_client: bool,
     /// Whether the node saw only a SYN, so that no handshake identifies the connection.
@@ -192,12 +194,8 @@ impl SeriesTable {
 
 impl Series {
     fn new(key: SeriesKey, record: &Record) -> Self {
-        let Server { ip, port, namespace, pod, workload, service, .. } = &record.server;
+        let Server { port, pod, .. } = &record.server;
         let failed = record.failure.as_ref().and_then(|failure| failure.server.as_ref());
-        let workloads =
-            [namespace.as_ref().zip(workload.as_ref()), failed.map(|server| (&server.namespace, &server.workload))];
-        let workloads = workloads.into_iter().flatten().map(|(namespace, name)| format!("{namespace}/{name}"));
-        let gateway = record.gateway.as_ref().filter(|_| record.client.mesh != "gateway").map(|own| own.full_name());
         let client = record.client.namespace.as_ref().zip(record.client.workload.as_ref());
         let has_error = record.failure.as_ref().is_some_and(|own| own.status >= Some(400) || own.grpc_status.is_some());
         Self {
@@ -212,7 +210,8 @@ impl Series {
             client: client.map_or_else(|| key.from.clone(), |(namespace, name)| format!("{namespace}/{name}")),
             key,
             client_ip: record.client.ip,
-            server_names: workloads.chain(service.clone()).chain(gateway).chain([ip.to_string()]).collect(),
+            server_names: list_server_names(record),
+            open_pool: ProxyPool::of_open(record),
             server_pod: pod.as_ref().or(failed.map(|server| &server.pod)).cloned(),
             pod_port: (pod.is_some() && !has_unknown_port(record)).then_some(*port),
             newest: RecordTexts::new(record),
@@ -240,13 +239,6 @@ impl Series {
     pub(super) fn was_forwarded(&self) -> bool {
         let flag = self.newest.failure.as_ref().and_then(|failure| failure.response_flag.as_deref());
         flag.is_none_or(|flag| !NOT_FORWARDED.contains(&flag))
-    }
-
-    /// Returns whether the server's node could not judge these connections of a sidecar, and saw no failure on them.
-    pub(super) fn is_open_at_proxy(&self) -> bool {
-        let SeriesKey { problem, by_source, has_failure, .. } = &self.key;
-        let is_open = problem.class == "undetermined" && problem.symptom.is_none() && !has_failure;
-        is_open && !by_source && self.has_sidecar_client
     }
 
     pub(super) fn rank_gateway(&self) -> u8 {

@@ -9,6 +9,7 @@ use super::samples::is_client_of;
 use super::series::{Report, Series};
 use super::state::REPORT_DELAY;
 use super::subject::Subject;
+use crate::records::ClientCalls;
 use jiff::Timestamp;
 use std::collections::HashMap;
 use tracer_api::{GatewayVisit, Shedding};
@@ -39,12 +40,15 @@ impl ClientWatch<'_> {
 pub(super) fn judge_tries(
     series: &[Series],
     routes: &ClientRoutes,
+    calls: &ClientCalls,
     watch: &ClientWatch<'_>,
     reports: &mut Vec<Report>,
 ) {
     reports.retain(|report| {
         let own = &series[report.series];
-        !(own.is_open_at_proxy() && (routes.has_any(own) || watch.complete_since.is_some() && watch.covers_client(own)))
+        own.open_pool
+            .as_ref()
+            .is_none_or(|pool| !calls.has_judged(pool, watch.complete_since.is_some() && watch.covers_client(own)))
     });
     remove_tries_of_gateways(series, reports);
     let mut failed: HashMap<_, Vec<Report>> = HashMap::new();

@@ -460,3 +460,18 @@ fn counts_the_first_failures_of_an_outage_but_no_other_stray_clients() {
     tab.until("document.body.textContent.includes('1 problem: 2 flows rejected')");
     assert_eq!(tab.errors(), [""; 0]);
 }
+
+#[test]
+#[ignore = "full: 5 s, in a real Chromium"]
+fn lists_the_problems_of_a_deleted_namespace_only_on_request() {
+    use crate::why::flow_records::{Flow, REJECTED, record};
+    let _lock = lock();
+    let daemon = FakeDaemon::start(record(&Flow { client: "deleted/cart-0", ..REJECTED }) + "\n", explanation());
+    let page = PageProcess::open(&daemon);
+    let mut tab = open_tab(&page, "#view=why");
+    tab.until("document.querySelector('#view-why').textContent.includes('deleted namespaces (deleted)')");
+    assert_eq!(tab.eval("document.querySelectorAll('.problems tbody tr').length"), 0);
+    tab.eval("location.hash = 'view=why&q=ns:deleted'");
+    tab.until("document.querySelectorAll('.problems tbody tr').length === 1");
+    assert_eq!(tab.errors(), [""; 0]);
+}

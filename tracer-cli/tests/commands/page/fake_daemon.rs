@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
+use tracer_api::PodPlaces;
 
 const NAMESPACES: [&str; 9] =
     ["shop", "data", "search", "monitoring", "payments", "identity", "edge", "batch", "legacy"];
@@ -25,7 +26,7 @@ pub(crate) const FIX_COMMAND: &str = "kubectl create -f - <<'EOF'\nkind: Service
 /// A PeerAuthentication that rejects plaintext to all pods of its namespace.
 pub(crate) const STRICT: &str = "apiVersion: security.istio.io/v1\nkind: PeerAuthentication\nmetadata:\n  name: default\nspec:\n  mtls:\n    mode: STRICT\n";
 
-/// A socket that answers like a daemon.
+/// A socket that answers like a daemon. Its facts lack the namespace `deleted`.
 pub(crate) struct FakeDaemon {
     dir: tempfile::TempDir,
     /// A channel that yields one `SyncSender` for each client that reads flows. A test uses this sender to send more
@@ -37,15 +38,25 @@ impl FakeDaemon {
     /// Starts the daemon. Each client that reads flows gets the lines of `backlog`, and then the end mark.
     /// `explanation` is the answer to every `explain` request.
     pub(crate) fn start(backlog: String, explanation: String) -> Self {
+        Self::start_with_status(backlog, explanation, STATUS.to_owned())
+    }
+
+    /// Starts the daemon of a cluster with only this node.
+    pub(crate) fn start_alone(backlog: String) -> Self {
+        let facts = r#""facts":[{"kind":"Node","objects":1,"synced":true,"age_seconds":9,"malformed":0}]"#;
+        Self::start_with_status(backlog, String::new(), STATUS.replace(r#""facts":[]"#, facts))
+    }
+
+    fn start_with_status(backlog: String, explanation: String, status: String) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let listener = UnixListener::bind(dir.path().join("flows.sock")).unwrap();
         let (new_clients, clients) = sync_channel(64);
         thread::spawn(move || {
             for stream in listener.incoming() {
                 let (backlog, explanation) = (backlog.clone(), explanation.clone());
-                let new_clients = new_clients.clone();
+                let (status, new_clients) = (status.clone(), new_clients.clone());
                 // The thread ends with an error if the client closes the connection.
-                thread::spawn(move || answer(&stream?, &backlog, &explanation, &new_clients));
+                thread::spawn(move || answer(&stream?, &backlog, &explanation, &status, &new_clients));
             }
         });
         Self { dir, clients }
@@ -60,17 +71,23 @@ fn answer(
     mut stream: &UnixStream,
     backlog: &str,
     explanation: &str,
+    status: &str,
     new_clients: &SyncSender<SyncSender<String>>,
 ) -> std::io::Result<()> {
     let mut request = String::new();
     BufReader::new(stream).read_line(&mut request)?;
     if request.contains("status") {
-        return writeln!(stream, "{STATUS}");
+        return writeln!(stream, "{status}");
     }
     if request.contains("explain") {
         return writeln!(stream, "{explanation}");
     }
     let request: Value = serde_json::from_str(&request)?;
+    if let Some(names) = request["locate"].as_array() {
+        let missing = names.iter().filter(|name| name["namespace"] == "deleted").map(|_| "deleted".into());
+        let places = PodPlaces { missing_namespaces: missing.collect(), ..PodPlaces::default() };
+        return writeln!(stream, "{}", json!(places));
+    }
     if let Some(ids) = request["calls"].as_array() {
         let call = json!({"call": {"from": {"pod": {"namespace": "shop", "name": "cart-0"}}, "to": "10.244.0.5:8080",
                                    "uid": null, "sends": "other", "reason": "plaintext-to-strict", "cause": null}});

@@ -72,6 +72,12 @@ export function isAboutPods(text, pods, example) {
   return names.length === 0 || names.some(({ value }) => known.some((own) => own.includes(value)));
 }
 
+/** Returns a function that tests whether the filter names a flow's client, or its server in the same namespace. */
+export function compileClientTest(text) {
+  const terms = parseTerms(text).filter(({ key, negated }) => !negated && ["", "ns", "pod", "from", "to", "ip"].includes(key));
+  return ({ from, to, namespaces }) => terms.some(({ value }) => from.includes(value) || (namespaces[0] === namespaces[1] && to.includes(value)));
+}
+
 /** Appends the `traffic:` terms of the filter `from` to the filter `text`, and returns the result. */
 export function withTrafficTerms(text, from) {
   return [text, ...from.split(/\s+/).filter((word) => /^-?traffic:/i.test(word))].join(" ");

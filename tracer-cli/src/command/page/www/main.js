@@ -3,7 +3,7 @@
 
 import { CLASSES, html, mark } from "./classes.js";
 import { describeGap, showDetail } from "./detail.js";
-import { compileFilter, isAboutPods, toggleTerm, withTrafficTerms } from "./filter.js";
+import { compileClientTest, compileFilter, isAboutPods, toggleTerm, withTrafficTerms } from "./filter.js";
 import { FlowStore, countFlows, countOf, formatNumber, fullRecord } from "./flows.js";
 import { showGraph } from "./graph.js";
 import { showImpact } from "./impact.js";
@@ -96,7 +96,16 @@ function drawView() {
 }
 
 function findTally() {
-  return tally ??= countAll(acceptedFlows, store.flows);
+  return tally ??= omitDeleted(countAll(acceptedFlows, store.flows));
+}
+
+/** Leaves out the problems whose clients are all in the server's `deleted_namespaces`, unless the filter asks for them. */
+function omitDeleted(all) {
+  const isAsked = compileClientTest(selection.q);
+  const findDeleted = (flow) => store.concluded?.deleted_namespaces?.find((name) => flow.source.startsWith(`${name}/`));
+  const omitted = new Set(all.problems.filter(({ failed }) => failed.every((flow) => findDeleted(flow) && !isAsked(flow))));
+  const deleted = new Set([...omitted].flatMap(({ failed }) => failed.map(findDeleted)));
+  return { ...all, problems: all.problems.filter((problem) => !omitted.has(problem)), deleted: [...deleted].sort(), concluded: store.concluded };
 }
 
 /** Returns what the flows cover. `now` is in milliseconds. The clock of the browser may differ from that of the nodes,
@@ -112,7 +121,7 @@ store.addListener((added, hasOtherChanges) => {
   const accepted = added.filter(accepts);
   if (hasOtherChanges) acceptedFlows = store.flows.filter(accepts);
   else acceptedFlows.push(...accepted);
-  if (hasOtherChanges || added.length > 0) tally = null;
+  if (hasOtherChanges || added.length > 0 || tally?.concluded !== store.concluded) tally = null;
   list.show(acceptedFlows, accepted.length);
   // One report of a connection can be undetermined while the other one has a verdict, so only the tally decides on those.
   const mayOpen = isViewOpen && (store.concluded !== null || accepted.some((flow) => hasProblem(flow) && flow.class !== "undetermined"));

@@ -50,7 +50,7 @@ function describeTotals(groups, flows, tally, { allClear, since }) {
 }
 
 /** Shows the problems of `flows` in `view`: a table, and the details of one of them. `allFlows` also has the flows that
-    the filter hides, because they may explain the others. `tally` is the result of `countAll` for `flows`.
+    the filter hides, because they may explain the others. `tally` is the result of `findTally` for `flows`.
     `coverage` has `limitations` (the reasons why flows may be missing), `since` and `now` (the covered time),
     `allClear`, and `sampled` (the pods of which failures were only counted). */
 export function showWhy(view, flows, allFlows, tally, filter, coverage, onOpen) {
@@ -84,6 +84,7 @@ export function showWhy(view, flows, allFlows, tally, filter, coverage, onOpen) 
       html("thead", {}, html("tr", {}, ...HEADINGS.map((heading) => html("th", {}, heading)))), html("tbody", {}, ...rows)),
     groups.length > MAX_CAUSES ? html("p", { class: "empty" }, `${countOf(groups.length - MAX_CAUSES, "more problem")}. Use a filter to see them.`) : "",
     tally.strays > 0 ? html("p", { class: "empty" }, `Not counted: ${countOf(tally.strays, "failed call")} of scanners or broken outside clients at gateways.`) : "",
+    tally.deleted.length > 0 ? html("p", { class: "empty" }, `Not counted: failures in deleted namespaces (${tally.deleted.join(", ")}). Filter by a namespace to see them.`) : "",
     details,
     limitations.length > 0 ? html("div", { class: "empty" }, html("strong", {}, "This answer is incomplete"), html("ul", {}, ...limitations.map((text) => html("li", {}, text)))) : "");
 }
