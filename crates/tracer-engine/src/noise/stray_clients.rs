@@ -127,17 +127,21 @@ impl StrayClients {
         }
         // One address can be a load balancer's, so a single client can be the majority.
         let mut is_outage = is_common || fault.is_some() && whole.is_failing_across_hosts(&call);
-        let is_gateway_failing = whole.failing_since.is_some();
+        let is_gateway_failing = fault.is_some() && whole.has_majority(|own| is_name(&own.host));
         let (key, is_configured) = (key_of(host.clone()), self.configured.contains_key(&host));
         if !is_configured && let Some(entry) = self.find_suffix_entry(&host) {
-            let history = find_or_add(&mut self.own, key_of(entry))?;
+            let history = find_or_add(&mut self.own, key_of(entry.clone()))?;
             history.add(&call, count);
             // If routes name every real host, only made-up hosts reach this history.
             let has_users = is_gateway_failing
                 || !visit.backends.is_empty()
                 || history.worked.is_some()
                 || history.count_clients(now, |own| own.fault.is_some()) >= MIN_CLIENTS_ACROSS_HOSTS;
-            is_outage |= fault.is_some() && has_users && history.has_outage(&call);
+            // A node's address hides users and scanners alike. But a suffix without a route and without a named host
+            // serves no client at all, so its route is missing.
+            let has_named_host = || self.configured.keys().any(|own| *own != entry && own.ends_with(&entry[1..]));
+            is_outage |=
+                fault.is_some() && history.has_outage(&call) && (has_users || is_from_node && !has_named_host());
         }
         let history = if is_configured || self.own.contains_key(&key) {
             find_or_add(&mut self.own, key)?

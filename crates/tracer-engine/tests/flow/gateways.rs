@@ -1,6 +1,6 @@
 //! Flows through ingress and egress gateways.
 
-use crate::lab::{Cluster, Lab, check, endpoint, flows, key};
+use crate::lab::{Cluster, Lab, check, endpoint, flows, ip, key};
 use crate::wire::{Connection, Process, Sender, payloads};
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -331,6 +331,9 @@ fn attributes_a_client_behind_a_node_port_to_the_node() {
     assert_eq!(call.server.port, 8080);
 }
 
+/// The number of the client that has a node's address.
+const NODE: u32 = 255;
+
 /// Plays groups of calls, a second apart: the number of a client, its host, and `+` for a call that works, `-` for one
 /// with HTTP/1.0, `.` for a minute's pause, or `D` for a day's. The client 0 is a pod.
 /// Returns `s` for each failure of a stray client, and `O` for an outage's.
@@ -346,7 +349,11 @@ fn judge_outsiders(cluster: Cluster, calls: &[(u32, &str, &str)]) -> String {
                     continue;
                 }
             };
-            let client = if *client == 0 { lab.app_process(PLAIN) } else { outsider(*client) };
+            let client = match *client {
+                0 => lab.app_process(PLAIN),
+                NODE => Process { ip: ip("192.0.2.1"), ..outsider(NODE) },
+                number => outsider(number),
+            };
             let mut conn = open(&mut lab, client, &sent);
             lab.wire.send(&mut conn, Sender::Server, &got);
             lab.wire.close(&conn, Sender::Client);
@@ -403,6 +410,30 @@ fn counts_failures_across_hosts_by_their_wildcard_or_their_addresses() {
         let mut cluster = cluster_with_routes("HTTP");
         let Some(Fact::VirtualService(routes)) = cluster.facts.last_mut() else { unreachable!() };
         routes.hosts = vec!["shop.example".into(), "*.shop.example".into()];
+        assert_eq!(judge_outsiders(cluster, calls), expected, "{what}");
+    }
+}
+
+#[test]
+fn a_suffix_without_a_route_has_an_outage_only_with_a_sign_of_users() {
+    const BUSY: (u32, &str, &str) = (9, "www.shop.example", "++++++++");
+    for (what, calls, expected) in [
+        ("a node, and no host is served", &[BUSY, (NODE, "a.apps.example", "----")][..], "ssOO"),
+        ("a node, beside a named host", &[BUSY, (NODE, "a.shop.example", "----")], "ssss"),
+        ("one outside address", &[BUSY, (1, "a.apps.example", "----")], "ssss"),
+        (
+            "after a scan of the address",
+            &[BUSY, (1, "203.0.113.7", "--------"), (1, "a.shop.example", "---")],
+            "sssssssssss",
+        ),
+        ("most of the gateway's calls", &[(1, "a.shop.example", "--"), (1, "b.shop.example", "--")], "ssOO"),
+    ] {
+        let mut cluster = cluster_with_routes("HTTP");
+        let [.., Fact::IstioGateway(gateway), Fact::VirtualService(routes)] = &mut cluster.facts[..] else {
+            unreachable!()
+        };
+        gateway.servers[0].hosts = vec!["*.shop.example".into(), "*.apps.example".into()];
+        routes.hosts = vec!["www.shop.example".into()];
         assert_eq!(judge_outsiders(cluster, calls), expected, "{what}");
     }
 }
