@@ -20,6 +20,7 @@ mod traffic;
 mod translation;
 mod tunnelled;
 mod unpushed_mtls;
+mod unresolved;
 
 pub(crate) use calls::{client_bytes, to_accepting_pod};
 pub(crate) use gateway::{find_accepting_gateway, find_called_gateway, find_gateway};
@@ -29,6 +30,7 @@ pub use report::Classification;
 pub(crate) use report::{connect_outcome, find_assumption, unmatched_syn_record};
 pub(crate) use traffic::traffic_of_connection;
 pub(crate) use unpushed_mtls::{describe_unpushed, find_headless_mtls, find_plaintext_cause};
+pub(crate) use unresolved::explain_unresolved;
 
 use crate::evidence::{CollectContext, Evidence, EvidenceList, awaits_http_answer, collect};
 use crate::flow::{

@@ -61,8 +61,9 @@ const STEPS: &[(Step, &[Occasion])] = {
         // This can request the agents of another node. A `TunnelDenial` shows that ztunnel works.
         (OnFlow(await_ambient_status), &[Due, Drain]),
         (OnFlow(require_facts), &[Due, Drain, TunnelDenial]),
-        // These five read the payload and the end of a call. The call of a `TunnelDenial` is hidden in its tunnel.
+        // These six read the payload and the end of a call. The call of a `TunnelDenial` is hidden in its tunnel.
         (OnFlow(explain_by_unpushed_mtls), &[Due, Drain]),
+        (OnFlow(explain_by_unresolved_name), &[Due, Drain]),
         (OnFlow(judge_silence), &[Due, Drain]),
         (OnFlow(name_sure_denial), &[Due, Drain]),
         (OnFlow(judge_first_request), &[Due, Drain]),
@@ -362,6 +363,15 @@ fn explain_by_unpushed_mtls(
     result: &mut Classification,
 ) -> ControlFlow<Next> {
     result.explain_by_unpushed_mtls(pass.index, pass.failures.timeline(), flow);
+    Continue(())
+}
+
+fn explain_by_unresolved_name(
+    pass: &mut Pass<'_>,
+    flow: &FlowView<'_>,
+    result: &mut Classification,
+) -> ControlFlow<Next> {
+    result.explain_by_unresolved_name(pass.index, flow);
     Continue(())
 }
 

@@ -231,6 +231,7 @@ codes! {
         HttpsRedirect = "https-redirect",
         BackendNotGranted = "backend-not-granted",
         EgressWithoutAddress = "egress-without-address",
+        EndpointUnresolved = "endpoint-unresolved",
     }
 }
 

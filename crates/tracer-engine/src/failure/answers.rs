@@ -6,6 +6,7 @@ use super::cut_answer::DELAYED_CLOSE;
 use super::finding::{Finding, Time};
 use super::sign::{Sign, Vantage};
 use super::{connects, cuts, gateway, lifecycle, local_reply, network};
+use crate::classify::explain_unresolved;
 use crate::flow::SocketRole;
 use crate::record::LegKind;
 use crate::replies::{self, Feature, Features, Inquiry, LocalReply, Naming};
@@ -219,6 +220,18 @@ pub(super) fn no_healthy_upstream(case: &Case<'_>, by: Component) -> Finding {
     /// How far back the errors before an ejection are counted.
     const ERRORS_BEFORE: Duration = Duration::from_mins(2);
     let finding = Finding::new(Reason::NoHealthyUpstream, by);
+    let count_errors = || {
+        let is_error = |kind| kind == ClueKind::Failed { is_ejection: false };
+        let earlier = case.known.clues.between(case.seen.at.before(ERRORS_BEFORE), case.seen.at);
+        let own = earlier
+            .filter(|(pod, clue)| *pod == case.seen.own_ip() && clue.peer == case.seen.server && is_error(clue.kind));
+        own.map(|(_, clue)| clue.count).sum::<u64>()
+    };
+    if let Some((cause, details)) = explain_unresolved(case.known.index, &case.outcomes, &case.limits)
+        && (cause.is_some() || count_errors() == 0)
+    {
+        return finding.cause(cause).say(details).say(lifecycle::lost_istiod(case, case.client));
+    }
     let simulated = case.outcomes.iter().find(|outcome| outcome.reason == Reason::NoHealthyUpstream);
     if simulated.is_some() || lifecycle::has_readiness_changed(case) {
         let cause = simulated.and_then(|outcome| outcome.causes.first().copied());
@@ -230,11 +243,7 @@ pub(super) fn no_healthy_upstream(case: &Case<'_>, by: Component) -> Finding {
     let Some(Setting { source, .. }) = &case.limits.outlier_detection else {
         return finding.say(lifecycle::lost_istiod(case, case.client)).tentative();
     };
-    let is_error = |kind| kind == ClueKind::Failed { is_ejection: false };
-    let earlier = case.known.clues.between(case.seen.at.before(ERRORS_BEFORE), case.seen.at);
-    let own = earlier
-        .filter(|(pod, clue)| *pod == case.seen.own_ip() && clue.peer == case.seen.server && is_error(clue.kind));
-    let errors = match own.map(|(_, clue)| clue.count).sum::<u64>() {
+    let errors = match count_errors() {
         0 => "The client saw no error in the two minutes before; retries may have hidden them.".to_owned(),
         count => format!("In the two minutes before, {count} of the client's requests got other errors."),
     };

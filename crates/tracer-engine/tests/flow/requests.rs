@@ -14,6 +14,7 @@ mod room;
 mod stale_address;
 mod streams;
 mod traps;
+mod unresolved;
 
 use crate::lab::{Cluster, Lab, endpoint, flows, ip, key};
 use crate::wire::{Connection, Sender, payloads};

@@ -10,6 +10,7 @@ impl Cause {
         !matches!(
             self,
             C::OutliersEjected
+                | C::EndpointUnresolved
                 | C::HostUnknown
                 | C::ConnectionTooOld
                 | C::MtlsNotPushed
@@ -39,7 +40,10 @@ impl Cause {
 
     /// Returns whether a call with this cause fails although no route of the mesh is at fault.
     pub const fn has_working_route(self) -> bool {
-        matches!(self, Cause::OutliersEjected | Cause::ProxyOutOfDate | Cause::ConntrackFull)
+        matches!(
+            self,
+            Cause::OutliersEjected | Cause::EndpointUnresolved | Cause::ProxyOutOfDate | Cause::ConntrackFull
+        )
     }
 }
 
@@ -234,6 +238,9 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
     NoHealthyUpstream / HostUnknown:
         "The client's proxy had to look up the request's Host in DNS, as under ALLOW_ANY_DYNAMIC_DNS, and got no address, so it answered 503."
         "Send a Host that DNS can resolve in the client's pod, and check that the cluster's DNS works.",
+    NoHealthyUpstream / EndpointUnresolved:
+        "The proxy looks up the endpoints of a ServiceEntry in DNS and has no address for them, so it answered 503 or closed the connection."
+        "Correct the names in the ServiceEntry's `endpoints`, or in its `hosts` if it has no endpoints, and check that DNS resolves them in the proxy's pod.",
     NoHealthyUpstream / OutliersEjected:
         "The Service has ready endpoints, but the client's proxy has ejected all of them after errors, so it answered 503."
         "Repair the errors that came first; to keep some endpoints in use, lower `outlierDetection.maxEjectionPercent` in the DestinationRule.",

@@ -61,6 +61,7 @@ const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 43] = [
     (Reason::NoAnswer, Some(Cause::RequestRead)),
     (Reason::AnswerCut, Some(Cause::AppEndedAnswer)),
     (Reason::NoHealthyUpstream, Some(Cause::OutliersEjected)),
+    (Reason::NoHealthyUpstream, Some(Cause::EndpointUnresolved)),
     (Reason::StalePodIp, Some(Cause::ProxyOutOfDate)),
     (Reason::Dropped, Some(Cause::ConntrackFull)),
 ];
