@@ -8,7 +8,7 @@ use std::time::Duration;
 use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, Record, Reporter};
 use tracer_engine::socket::{ConnectError, DropCount, DroppedSegment, Segment, Unreachable};
 use tracer_engine::{Engine, EngineConfig, Input};
-use tracer_istio::mesh::facts::{AuthorizationRule, Delta, Fact, MtlsMode};
+use tracer_istio::mesh::facts::{Attribute, AttributeMatch, AuthorizationRule, Delta, Fact, MtlsMode};
 use tracer_istio::net::{Endpoint, Ktime, NetNs};
 use tracer_istio::verdict::{Basis, Cause, Class, Reason, reason_rows};
 
@@ -386,6 +386,30 @@ fn the_clients_node_names_a_tcp_denial_only_if_the_policies_deny() {
         lab.wire.close(&app, Sender::Server);
         let reason = flows(&lab.records_of(&[WEB]))[0].verdict.reason;
         assert_eq!(reason, (!is_allowed).then_some(Reason::AuthorizationDenied), "reset: {is_reset}");
+    }
+}
+
+/// A rule with a path admits no TCP connection. On an HTTP port, a denial is a 403 and not a reset.
+#[test]
+fn a_reset_on_an_http_port_is_no_sure_denial() {
+    for (port, has_rule) in [("tcp", true), ("http", true), ("http", false)] {
+        let cluster = cluster().vip("search/api", "10.96.0.7", &[("es-0", "10.244.1.20")], &[(port, 9200, 9200)]);
+        let mut lab = Lab::new(cluster.authorization("search/deny"));
+        if let (Some(Fact::AuthorizationPolicy(policy)), true) = (lab.cluster.facts.last_mut(), has_rule) {
+            let path =
+                AttributeMatch { attribute: Attribute::Path, values: vec!["/open".into()], not_values: Vec::new() };
+            policy.rules.push(AuthorizationRule { to: vec![vec![path]], ..AuthorizationRule::default() });
+        }
+        let first = if port == "tcp" { payloads::OTHER } else { payloads::http("api.search") };
+        let mut app = lab.connect_captured(WEB, "10.96.0.7:9200");
+        lab.wire.send(&mut app, Sender::Client, &first);
+        let mut up = lab.connect_upstream(WEB, "10.244.1.20:9200", ES);
+        lab.wire.send(&mut up, Sender::Client, &payloads::mesh_tls("api.search.svc.cluster.local", 9200));
+        lab.wire.send(&mut up, Sender::Server, &payloads::SERVER_HELLO);
+        lab.wire.reset(&up, Sender::Server);
+        lab.wire.close(&app, Sender::Server);
+        let reason = flows(&lab.records_of(&[WEB]))[0].verdict.reason;
+        assert_eq!(reason, (port == "tcp").then_some(Reason::AuthorizationDenied), "{port}, rule: {has_rule}");
     }
 }
 

@@ -4,7 +4,7 @@ use super::{CLIENT, IDLE, SERVER, Scene, UNANSWERED, candidates, count};
 use crate::lab::{Cluster, Lab, endpoint, flows};
 use crate::wire::{Connection, Sender, payloads};
 use std::time::Duration;
-use tracer_engine::record::FlowRecord;
+use tracer_engine::record::{EvidenceKind, FlowRecord};
 use tracer_engine::socket::{Close, ConnectError, Dialogue, Millis, Protocol, Reset, SocketChange};
 use tracer_istio::mesh::facts::MtlsMode;
 use tracer_istio::verdict::{Cause, Class, Reason};
@@ -92,4 +92,22 @@ fn a_reset_first_request_counts_although_its_flow_is_undetermined() {
     rejections.retain(|reason| reason.class() == Class::Rejected);
     assert!(!rejections.is_empty());
     assert_eq!(candidates(&failure), rejections);
+}
+
+#[test]
+fn an_undetermined_flow_is_marked_as_no_success_only_after_an_error() {
+    for (status, is_error) in [(Some(500), true), (Some(200), false), (None, false)] {
+        let mut scene = Scene::new();
+        let (mut app, _) = scene.begin_call();
+        if let Some(response) = status.map(payloads::app_response) {
+            scene.lab.wire.send(&mut app, Sender::Server, &response);
+            if is_error {
+                scene.answer(&app, &response, true);
+            }
+        }
+        let records = scene.lab.records_on_demand(&[CLIENT], |_| Vec::new());
+        let flow = flows(&records)[0];
+        let is_marked = flow.evidence.iter().any(|line| line.kind == EvidenceKind::NoSuccess);
+        assert_eq!((flow.verdict.class, is_marked), (Class::Undetermined, is_error), "{flow:#?}");
+    }
 }
