@@ -17,6 +17,7 @@ mod finding;
 mod first_request;
 mod gateway;
 mod groups;
+mod hanging;
 mod judge;
 mod lifecycle;
 mod local_reply;

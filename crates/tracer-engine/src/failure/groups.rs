@@ -1,5 +1,6 @@
 //! Collects equal signs for a second, so that a flood of failures costs one judgement and one record per second.
 
+use super::hanging::HangingSockets;
 use super::sign::{Sighting, Sign, Vantage};
 use crate::socket::{AnswerError, Close, FinSender, Payload, Reset, SocketEvent, Stall};
 use rustc_hash::FxHashMap;
@@ -55,7 +56,7 @@ pub(super) struct GroupTable {
     /// The number of groups of each `SignKind`.
     sizes: [usize; 4],
     /// The sockets whose stall is in a group, with the start of the stall and the latest news of it.
-    hanging: FxHashMap<Cookie, (Ktime, Stall)>,
+    hanging: HangingSockets<(Ktime, Stall)>,
     /// The groups whose first failure is a stall, by the socket of that failure.
     stalled: BTreeSet<(Cookie, GroupId)>,
     serial: u64,
@@ -74,7 +75,6 @@ const MAX_GROUPS_WITHOUT_HOST: usize = 128;
 const MANY_GROUPS: usize = 8192;
 const FEW_GROUPS: usize = 4;
 const ANY_CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
-const MAX_HANGING: usize = 65_536;
 
 impl SignKind {
     fn of(seen: &Sighting) -> Self {
@@ -105,8 +105,8 @@ impl GroupKey {
 
 impl GroupTable {
     pub(super) fn add(&mut self, mut seen: Sighting, first_payload: impl FnOnce() -> Option<Payload>) {
-        if let Some(stall) = seen.stall.filter(|_| self.hanging.len() < MAX_HANGING) {
-            self.hanging.insert(seen.socket.cookie, (seen.at, stall));
+        if let Some(stall) = seen.stall {
+            self.hanging.insert(seen.socket.owner.netns, seen.socket.cookie, (seen.at, stall));
         }
         let kind = SignKind::of(&seen);
         let share = (seen.socket.owner.netns, kind);
@@ -162,20 +162,17 @@ impl GroupTable {
     /// Notes a further retransmission. Returns whether the stall is already in a group.
     pub(super) fn update_stall(&mut self, event: &SocketEvent, stall: Stall) -> bool {
         let since = event.at.before(stall.lasted.into());
-        let known = self.hanging.get_mut(&event.socket.cookie).filter(|(known, _)| since.since(*known) < WINDOW);
+        let known = self.hanging.get_mut(event.socket.cookie).filter(|(known, _)| since.since(*known) < WINDOW);
         known.map(|(_, latest)| *latest = stall).is_some()
     }
 
     pub(super) fn is_stalled(&self, cookie: Cookie) -> bool {
-        self.hanging.contains_key(&cookie)
+        self.hanging.get(cookie).is_some()
     }
 
     /// Notes the end of a socket. Returns whether the end belongs to a stall that is already in a group.
     pub(super) fn end_stall(&mut self, event: &SocketEvent, close: Option<&Close>) -> bool {
-        if self.hanging.is_empty() {
-            return false;
-        }
-        let Some((since, mut stall)) = self.hanging.remove(&event.socket.cookie) else { return false };
+        let Some((since, mut stall)) = self.hanging.remove(event.socket.cookie) else { return false };
         let is_by_peer =
             |close: &Close| close.first_fin == Some(FinSender::Peer) || close.reset == Some(Reset::Received);
         stall.heard += u32::from(close.is_some_and(is_by_peer));
@@ -208,7 +205,7 @@ impl GroupTable {
                 _ => drop(self.by_netns.remove(&share)),
             }
         }
-        if let (Some(stall), Some((_, latest))) = (&mut group.seen.stall, self.hanging.get(&group.seen.socket.cookie)) {
+        if let (Some(stall), Some((_, latest))) = (&mut group.seen.stall, self.hanging.get(group.seen.socket.cookie)) {
             *stall = *latest;
         }
         Some((id.0, group))

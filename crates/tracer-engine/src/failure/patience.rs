@@ -1,6 +1,7 @@
 //! Decides which requests without an answer have failed (`docs/failures.md#no-answer`). Clients also cancel requests and
 //! end long polls, so a client that gives up counts only if that repeats, or if it has waited long.
 
+use super::hanging::HangingSockets;
 use super::sign::{Sighting, Sign, Unanswered};
 use crate::socket::Protocol;
 use rustc_hash::FxHashMap;
@@ -16,7 +17,7 @@ pub(super) struct PatienceTable {
     /// The number of histories in all network namespaces.
     len: usize,
     /// The requests that were counted while they hung: the time of their report, and their number.
-    counted: FxHashMap<Cookie, (Ktime, u64)>,
+    counted: HangingSockets<(Ktime, u64)>,
 }
 
 #[derive(Debug, Default)]
@@ -45,7 +46,6 @@ const MAX_HISTORIES_PER_NETNS: usize = 1024;
 const MAX_HISTORIES: usize = 16_384;
 /// The room beyond these two limits for clients that give up. Long polls and gaps cannot take it.
 const RESERVE: usize = 256;
-const MAX_COUNTED: usize = 65_536;
 const MAX_GIVE_UPS: usize = 16;
 /// A client that leaves sooner has cancelled its request.
 const MIN_WAIT: Duration = Duration::from_millis(80);
@@ -88,30 +88,28 @@ impl PatienceTable {
     /// Notes requests that still hang, and that are in a record.
     pub(super) fn note_counted(&mut self, seen: &Sighting) {
         let cookie = seen.socket.cookie;
-        if seen.count > 0 && (self.counted.len() < MAX_COUNTED || self.counted.contains_key(&cookie)) {
-            self.counted.insert(cookie, (seen.at, seen.count));
+        if seen.count > 0 {
+            self.counted.insert(seen.socket.owner.netns, cookie, (seen.at, seen.count));
         }
     }
 
     pub(super) fn is_counted(&self, cookie: Cookie) -> bool {
-        self.counted.contains_key(&cookie)
+        self.counted.get(cookie).is_some()
     }
 
     pub(super) fn note_close(&mut self, cookie: Cookie) {
-        if !self.counted.is_empty() {
-            self.counted.remove(&cookie);
-        }
+        self.counted.remove(cookie);
     }
 
     /// Returns how many of these requests were counted while they hung.
     fn take_counted(&mut self, seen: &Sighting, waited: Duration) -> u64 {
         let cookie = seen.socket.cookie;
         let asked = seen.at.before(waited);
-        let Some((_, left)) = self.counted.get_mut(&cookie).filter(|(at, _)| asked <= *at) else { return 0 };
+        let Some((_, left)) = self.counted.get_mut(cookie).filter(|(at, _)| asked <= *at) else { return 0 };
         let taken = seen.count.min(*left);
         *left -= taken;
         if *left == 0 {
-            self.counted.remove(&cookie);
+            self.counted.remove(cookie);
         }
         taken
     }
