@@ -53,9 +53,7 @@ pub(super) fn check_reporters(mesh: &IstioMesh<'_>, answers: &HashMap<String, Cl
             records.iter().rfind(of_call).map(verdict_of)
         };
         if let (Some(source), Some(destination)) = (last("source"), last("destination"))
-            && [source, destination]
-                .iter()
-                .all(|own| !matches!(own, ["undetermined", ..]) && (own[0] == "rejected" || own[1] != "-"))
+            && ![source[0], destination[0]].contains(&"undetermined")
             && (source[0] == "rejected") != (destination[0] == "rejected")
         {
             faults.push(format!("{id} is {source:?} at its source, but {destination:?} at its destination"));
