@@ -32,6 +32,8 @@ enum Field {
     /// 0 if the value is no status.
     Status(u16),
     GrpcStatus(Option<u8>),
+    /// A status 0 from before a miss. If the table has turned over meanwhile, an error can have its place.
+    FormerSuccess,
     GrpcMessage {
         body: Option<ResponseBody>,
         is_size_limit: bool,
@@ -97,6 +99,8 @@ pub(super) struct DynamicTable {
     added: i64,
     forms: KnownForms,
     former: Option<Box<FormerTable>>,
+    /// Whether some entries have their place only from that of the content type.
+    is_aligned: bool,
     /// The index is a [`BlockKind`] other than trailers.
     type_places: [TypePlace; 2],
 }
@@ -139,6 +143,7 @@ impl Default for DynamicTable {
             added: 0,
             forms: KnownForms::default(),
             former: None,
+            is_aligned: false,
             type_places: Default::default(),
         }
     }
@@ -161,7 +166,8 @@ impl DynamicTable {
     /// Reads a block as far as it is valid, and applies it to the table.
     pub(super) fn read(&mut self, block: &[u8], kind: BlockKind) -> Head {
         self.align(block, kind);
-        let head = self.read_fields(block, kind);
+        let mut head = self.read_fields(block, kind);
+        self.check_alignment(&mut head, kind);
         self.note_type_place(&head, kind);
         head
     }
@@ -263,7 +269,9 @@ impl Field {
                 Self::Unknown(Unnamed { value: value.read(UnnamedValue::of).unwrap_or(UnnamedValue::Unseen), ..name })
             }
             Self::Status(_) => Self::Status(number().unwrap_or(0)),
-            Self::GrpcStatus(_) => Self::GrpcStatus(number().and_then(|status| status.try_into().ok())),
+            Self::GrpcStatus(_) | Self::FormerSuccess => {
+                Self::GrpcStatus(number().and_then(|status| status.try_into().ok()))
+            }
             Self::GrpcMessage { .. } => {
                 let read = |text: &[u8]| ((!text.is_empty()).then(|| classify_body(text)), is_size_limit(text));
                 let (body, is_size_limit) = value.read(read).unwrap_or_default();
@@ -276,6 +284,11 @@ impl Field {
 }
 
 impl Head {
+    /// Returns the serial of the [`Field::FormerSuccess`] that the block refers to.
+    fn find_former_success(&self) -> Option<i64> {
+        self.fields.iter().find(|(field, _)| *field == Field::FormerSuccess)?.1
+    }
+
     fn add(&mut self, field: Field, serial: Option<i64>) {
         self.is_partial = self.fields.len() == MAX_KEPT_FIELDS;
         if !self.is_partial {
@@ -283,6 +296,9 @@ impl Head {
         }
         match field {
             Field::Unknown(unnamed) => self.unnamed_status.add(unnamed),
+            Field::FormerSuccess => {
+                self.unnamed_status.add(Unnamed { value: UnnamedValue::Unseen, is_of_trailers: true })
+            }
             _ => self.unnamed_status.add_named(matches!(field, Field::GrpcMessage { .. })),
         }
         match field {
@@ -293,7 +309,7 @@ impl Head {
                 (self.has_unknown, self.unnamed_phrase) = (true, self.unnamed_phrase.or(value.phrase()));
                 self.is_size_limit |= value == UnnamedValue::SizeLimit;
             }
-            Field::Status(0) | Field::GrpcStatus(None) => self.has_unknown = true,
+            Field::Status(0) | Field::GrpcStatus(None) | Field::FormerSuccess => self.has_unknown = true,
             Field::Status(status) => self.status = self.status.or(Some(status)),
             Field::GrpcStatus(status) => self.grpc_status = self.grpc_status.or(status),
             Field::GrpcMessage { body, is_size_limit } => {

@@ -38,6 +38,16 @@ impl DynamicTable {
     /// Returns whether these trailers are those of a success. A unary call that fails has no message, so the first trailers
     /// of a call that looks unary show which entries mean success, until another call contradicts them.
     pub(in crate::payload) fn shows_success(&mut self, head: &Head, looks_unary: bool) -> bool {
+        if let Some(serial) = head.find_former_success() {
+            let is_success = looks_unary && head.grpc_message.is_none() && head.status.is_none();
+            if is_success
+                && let Ok(position) = usize::try_from(self.added - serial)
+                && let Some(entry) = self.entries.get_mut(position)
+            {
+                *entry = Field::GrpcStatus(Some(0));
+            }
+            return is_success;
+        }
         let values = || head.fields.iter().filter_map(|(field, _)| field.unnamed_value());
         let unseen = || head.fields.iter().filter(|(field, _)| field.is_unseen());
         let mut hasher = DefaultHasher::new();
@@ -62,6 +72,7 @@ impl DynamicTable {
         }
         // An encoder refers to the success that it has added last.
         let lacks_newer_success = self.entries.contains(&Field::GrpcStatus(Some(0)))
+            || self.entries.contains(&Field::FormerSuccess)
             || self.entries.contains(&Field::Unknown(Unnamed { value: zero, is_of_trailers: true }))
                 && values().all(|value| value != zero);
         if unseen().next().is_none() || lacks_newer_success {

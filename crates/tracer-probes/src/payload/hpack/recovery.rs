@@ -1,7 +1,7 @@
 //! Gets the entries of a table back after missed blocks (`docs/failures.md#missed-blocks`).
 //!
 //! Each entry that was added meanwhile has moved all others by one place. gRPC's content type is in every head, so its
-//! new place shows how far they have moved.
+//! new place shows how far they have moved. A table that has turned over can look the same, so that is no proof of a success.
 
 use std::collections::VecDeque;
 
@@ -26,6 +26,7 @@ pub(super) struct FormerTable {
     /// The position of the newest content type, unless a reference to an older one could pass for a shift.
     anchor: Option<usize>,
     is_of_last_miss: bool,
+    is_aligned: bool,
 }
 
 impl DynamicTable {
@@ -36,7 +37,7 @@ impl DynamicTable {
         let anchor = types.next().filter(|newest| types.next().is_none_or(|older| older - newest > MAX_SHIFT));
         let former = match self.former.take().filter(|former| former.anchor.is_some()) {
             Some(former) => FormerTable { is_of_last_miss: false, ..*former },
-            None => FormerTable { entries, anchor, is_of_last_miss: true },
+            None => FormerTable { entries, anchor, is_of_last_miss: true, is_aligned: self.is_aligned },
         };
         self.forget();
         self.former = Some(Box::new(former));
@@ -57,13 +58,14 @@ impl DynamicTable {
         let added = usize::try_from(self.added).unwrap_or(usize::MAX).min(self.capacity);
         self.entries.resize(added + shift, Field::UNSEEN);
         self.entries.extend(&former.entries);
+        self.is_aligned = former.is_aligned;
         self.entries.truncate(self.capacity);
     }
 
     /// Restores the former entries if this block, which is read next, shows their place.
     pub(super) fn align(&mut self, block: &[u8], kind: BlockKind) {
         let Some(&TypePlace::At(place)) = self.type_places.get(kind as usize) else { return };
-        let Some(former) = self.former.take_if(|former| former.anchor.is_some()) else { return };
+        let Some(mut former) = self.former.take_if(|former| former.anchor.is_some()) else { return };
         let Head { fields, status, .. } = self.clone().read_fields(block, kind);
         // Trailers whose head was missed have no content type.
         if status.is_none() {
@@ -73,17 +75,32 @@ impl DynamicTable {
         let serial = fields.get(usize::from(place)).and_then(|(_, serial)| *serial);
         let shift = serial.and_then(|serial| usize::try_from(-serial).ok()?.checked_sub(former.anchor?));
         let Some(shift) = shift.filter(|shift| *shift <= MAX_SHIFT) else { return };
+        for entry in former.entries.iter_mut().filter(|entry| **entry == Field::GrpcStatus(Some(0))) {
+            *entry = Field::FormerSuccess;
+        }
+        former.is_aligned = true;
         let mut aligned = self.clone();
         aligned.restore(&former, shift);
         let head = aligned.clone().read_fields(block, kind);
         let has_server = former.entries.iter().any(|entry| matches!(entry, Field::Server { .. }));
-        let has_fitting_status = if kind == BlockKind::Head {
+        let has_fitting_status = if head.find_former_success().is_some() {
+            false
+        } else if kind == BlockKind::Head {
             head.grpc_status.is_none()
         } else {
             head.grpc_status.is_some() || head.has_unknown
         };
         if head.status == Some(200) && has_fitting_status && head.is_envoy.is_some() == has_server {
             *self = aligned;
+        }
+    }
+
+    /// Forgets an aligned table by which a gRPC answer ends without a status.
+    pub(super) fn check_alignment(&mut self, head: &mut Head, kind: BlockKind) {
+        let needs_status = kind != BlockKind::Head && matches!(head.status, None | Some(200));
+        if self.is_aligned && needs_status && head.grpc_status.is_none() && !head.has_unknown {
+            self.forget();
+            (head.has_unknown, head.is_partial) = (true, true);
         }
     }
 

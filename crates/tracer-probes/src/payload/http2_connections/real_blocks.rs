@@ -101,20 +101,22 @@ fn one_message_shows_the_trailers_of_a_success() {
     );
 }
 
+/// Adds the content type (`c2`), another field (`c1`), and the statuses 0 (`c0`), 5 (`bf`) and 14 (`be`).
+const KNOWN: [Block; 4] = [
+    head(b"\x88\x40\x0ccontent-type\x10application/grpc\x40\x14grpc-accept-encoding\x04gzip"),
+    unary(b"\x40\x0bgrpc-status\x010"),
+    whole(b"\x88\xc0\x40\x0bgrpc-status\x015"),
+    whole(b"\x88\xc1\x40\x0bgrpc-status\x0214"),
+];
+
 #[test]
 fn the_content_type_shows_how_far_missed_blocks_have_moved_the_table() {
-    let start = [
-        head(b"\x88\x40\x0ccontent-type\x10application/grpc\x40\x14grpc-accept-encoding\x04gzip"),
-        unary(b"\x40\x0bgrpc-status\x010"),
-        whole(b"\x88\xc0\x40\x0bgrpc-status\x015"),
-        whole(b"\x88\xc1\x40\x0bgrpc-status\x0214"),
-    ];
     let second_type = whole(b"\x88\x5f\x10application/grpc\x40\x0bgrpc-status\x0214");
     let after_second_type = [second_type, MISSED, whole(b"\x88\xc0\xbf")];
     let after_eviction = [&[stream(b"\x40\x01a\x00"); 60][..], &after_second_type].concat();
     let filled = (END_HEADERS | END_STREAM, BEGUN | NOTHING_MISSED, &b"\xbf"[..]);
     check(
-        &start,
+        &KNOWN,
         &[
             ("not moved", &[MISSED, whole(b"\x88\xc2\xbe")], "14"),
             ("moved", &[MISSED, whole(b"\x88\xc3\xbf")], "14"),
@@ -130,6 +132,27 @@ fn the_content_type_shows_how_far_missed_blocks_have_moved_the_table() {
             ("a place that varies", &[whole(b"\x88\xbe\xc2"), MISSED, whole(b"\x88\xc2\xbe")], "gap"),
             ("a repeated segment", &[MISSED, unary(b"\x40\x01a\x00"), filled], "14"),
             ("one of two", &[MISSED, unary(b"\xbe"), MISSED, unary(b"\xbe"), filled], "gap"),
+        ],
+    );
+}
+
+#[test]
+fn a_table_that_may_have_turned_over_proves_no_success() {
+    let (begin, empty, end) = (head(b"\x88\xc2\xc1"), whole(b"\x88\xc2\xc0"), stream(b"\xc0"));
+    check(
+        &KNOWN,
+        &[
+            ("without a miss", &[empty], "success"),
+            ("no message", &[MISSED, empty, empty], "gap"),
+            ("no message, after a head", &[MISSED, begin, empty], "gap"),
+            ("a stream", &[MISSED, begin, end], "gap"),
+            ("a text", &[MISSED, begin, unary(b"\xc0\x00\x0cgrpc-message\x02no")], "gap"),
+            ("a status in the place of another field", &[MISSED, begin, stream(b"\xc1")], "gap"),
+            ("a unary call", &[MISSED, begin, unary(b"\xc0")], "success"),
+            ("a stream after a unary call", &[MISSED, begin, unary(b"\xc0"), end], "success"),
+            ("a new success", &[MISSED, begin, stream(b"\x7f\x01\x010")], "success"),
+            ("a new error", &[MISSED, begin, stream(b"\x7f\x01\x0213")], "13"),
+            ("an old error after a gap", &[MISSED, begin, end, stream(b"\xbe")], "14"),
         ],
     );
 }
