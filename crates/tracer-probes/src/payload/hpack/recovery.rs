@@ -50,8 +50,10 @@ impl DynamicTable {
         }
     }
 
+    /// Returns whether the next head can restore the former entries.
     pub(super) fn awaits_anchor(&self) -> bool {
-        self.former.as_ref().is_some_and(|former| former.anchor.is_some())
+        matches!(self.type_places[BlockKind::Head as usize], TypePlace::At(_))
+            && self.former.as_ref().is_some_and(|former| former.anchor.is_some())
     }
 
     fn restore(&mut self, former: &FormerTable, shift: usize) {

@@ -158,6 +158,22 @@ fn a_table_that_may_have_turned_over_proves_no_success() {
 }
 
 #[test]
+fn trailers_wait_only_for_a_head_that_can_restore_the_table() {
+    let (varied, begin, success) = (head(b"\x88\xc1\xc2"), head(b"\x88\xc2\xc1"), unary(b"\xc0"));
+    check(
+        &KNOWN,
+        &[
+            ("a fixed place", &[MISSED, success, success], "gap"),
+            ("a place that varies", &[varied, MISSED, begin, success], "success"),
+            ("other entries", &[varied, MISSED, begin, success, unary(b"\xbe")], "gap"),
+            ("a later error", &[varied, MISSED, begin, success, whole(b"\x88\xc2\xbe")], "14"),
+        ],
+    );
+    let error = whole(b"\x88\x5f\x10application/grpc\x40\x0bgrpc-status\x0214");
+    check(&[error], &[("no earlier head", &[MISSED, head(b"\x88\xc0"), unary(b"\xbe")], "success")]);
+}
+
+#[test]
 fn only_a_prompt_call_shows_the_trailers_of_a_success() {
     let mut connection = Connection::default();
     for (serial, waited, is_success) in [(0, 60_000, false), (1, 20, true), (2, 60_000, true)] {
