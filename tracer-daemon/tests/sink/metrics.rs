@@ -576,6 +576,37 @@ fn a_jobs_failed_lookup_ends_when_it_resolves_the_same_name() {
     }
 }
 
+fn has_job_success(exposition: &Exposition) -> bool {
+    exposition.encode(ExpositionFormat::Classic).unwrap().contains("\nmeshtracer_job_last_success")
+}
+
+#[test]
+fn a_job_must_resolve_each_name_that_it_has_missed_recently() {
+    let look_up = |number: u8, result, record: FlowRecord| {
+        let name = format!("db-{number}").into();
+        let lookup = Lookup { name, result, other_names: false, is_tcp: false, has_worked: false };
+        let at = Ktime(0) + Duration::from_mins(10 * u64::from(number));
+        of_job("billing", 1, FlowRecord { at, lookup: Some(Box::new(lookup)), ..record })
+    };
+    for (missed, resolved, minute, has_ended) in [
+        (2, 1..2, 11, false),
+        (2, 0..1, 11, false),
+        (2, 0..2, 11, true),
+        (2, 1..2, 16, true),
+        (16, 0..16, 0, true),
+        (17, 0..16, 0, false),
+    ] {
+        let (mut flow_metrics, _, exposition) = register(10_000);
+        (0..missed).for_each(|number| flow_metrics.record(&look_up(number, LookupResult::NoSuchName, rejected())));
+        flow_metrics.tick(Ktime(0) + Duration::from_mins(minute));
+        for number in resolved.clone() {
+            let record = FlowRecord { scope: VerdictScope::Lookup, ..healthy() };
+            flow_metrics.record(&look_up(number, LookupResult::Resolved, record));
+        }
+        assert_eq!(has_job_success(&exposition), has_ended, "{missed} {resolved:?} {minute}");
+    }
+}
+
 #[test]
 fn healthy_series_neither_evict_nor_hide_those_of_failures() {
     let (mut flow_metrics, _, exposition) = register(200);

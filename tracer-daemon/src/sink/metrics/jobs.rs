@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::atomic::AtomicU64;
 use tracer_engine::record::{Attribution, EvidenceKind, FlowRecord, Reporter, Traffic, VerdictScope};
-use tracer_engine::socket::LookupResult;
+use tracer_engine::socket::{Lookup, LookupResult};
 use tracer_istio::net::{Ktime, Name};
 use tracer_istio::verdict::{Class, Reason, ReasonTrait, Symptom};
 use tracer_recording::fair::{FairStore, Ticket};
@@ -18,13 +18,15 @@ use tracer_system::clock;
 
 /// The number of series in each family. Beyond it, the namespace with the most series loses its idlest one.
 const MAX_SERIES: usize = 256;
+/// The number of missed DNS names that are kept for one Job and server.
+const MAX_NAMES: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct JobMetrics {
     failures: TimeFamily<RejectionLabels>,
     successes: TimeFamily<PeerLabels>,
-    /// The last DNS name that each series of `failures` has missed.
-    missed_names: HashMap<RejectionLabels, Name>,
+    /// The unresolved DNS names of the peers in `failures`, each with its last miss. `None` stands for names that were not kept.
+    missed_names: HashMap<PeerLabels, HashMap<Option<Name>, Ktime>>,
     /// The Unix time of `Ktime(0)` in seconds.
     booted: f64,
 }
@@ -73,8 +75,7 @@ impl JobMetrics {
         if verdict.class == Class::Rejected && !is_excused {
             let labels = RejectionLabels { peers, ..RejectionLabels::of(record) };
             if let Some(lookup) = &record.lookup {
-                self.missed_names.retain(|own, _| self.failures.known.contains_key(own));
-                self.missed_names.insert(labels.clone(), lookup.name.clone());
+                self.note_missed_name(&labels.peers, lookup, *at);
             }
             self.failures.set(labels, time, *at, &pod.pod.namespace);
         } else if verdict.class != Class::Rejected && !is_later_request && has_succeeded {
@@ -82,16 +83,26 @@ impl JobMetrics {
         }
     }
 
-    /// Notes a resolved name as a success with the labels of its failure, which can be those of the DNS server.
+    fn note_missed_name(&mut self, peers: &PeerLabels, lookup: &Lookup, at: Ktime) {
+        if self.missed_names.len() >= 2 * MAX_SERIES {
+            self.missed_names.retain(|own, _| self.failures.known.keys().any(|labels| labels.peers == *own));
+        }
+        let (names, name) = (self.missed_names.entry(peers.clone()).or_default(), Some(lookup.name.clone()));
+        let is_kept = !lookup.other_names && (names.len() < MAX_NAMES || names.contains_key(&name));
+        names.insert(name.filter(|_| is_kept), at);
+    }
+
+    /// Notes a success once all missed names are resolved. It has the failures' labels, which can be those of the DNS server.
     fn end_failed_lookups(&mut self, record: &FlowRecord, namespace: &Name) {
         let Some(lookup) = record.lookup.as_ref().filter(|lookup| lookup.result == LookupResult::Resolved) else {
             return;
         };
         let (time, own) = (self.booted + record.at.0 as f64 / 1e9, PeerLabels::of(record));
-        for (RejectionLabels { peers, .. }, name) in &self.missed_names {
-            if *name == lookup.name
-                && peers.source_workload == own.source_workload
+        for (peers, names) in &mut self.missed_names {
+            if peers.source_workload == own.source_workload
                 && peers.source_workload_namespace == own.source_workload_namespace
+                && names.remove(&Some(lookup.name.clone())).is_some()
+                && names.is_empty()
             {
                 self.successes.set(peers.clone(), time, record.at, namespace);
             }
@@ -102,7 +113,10 @@ impl JobMetrics {
     pub(super) fn expire(&mut self, before: Ktime) {
         self.booted = find_boot_time();
         self.failures.expire(before);
-        self.missed_names.retain(|own, _| self.failures.known.contains_key(own));
+        self.missed_names.retain(|_, names| {
+            names.retain(|_, missed| *missed >= before);
+            !names.is_empty()
+        });
         self.successes.expire(before);
     }
 }
