@@ -164,6 +164,9 @@ impl Outage<'_> {
         }
         let before = monitoring::read_events(self.day)?;
         if before.is_empty() {
+            if self.incidents.iter().any(|own| !own.alert.is_empty()) {
+                tally.run_item(&format!("{}: Events", self.folder), || anyhow::bail!("the failed calls have no Event"));
+            }
             println!("not run {}: there is no Event that a restart could repeat", self.folder);
         } else {
             wait_until(self.day.restart_daemons()?, EVENT_SECONDS);
