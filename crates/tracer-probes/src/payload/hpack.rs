@@ -297,7 +297,7 @@ impl Head {
         match field {
             Field::Unknown(unnamed) => self.unnamed_status.add(unnamed),
             Field::FormerSuccess => {
-                self.unnamed_status.add(Unnamed { value: UnnamedValue::Unseen, is_of_trailers: true })
+                self.unnamed_status.add(Unnamed { value: UnnamedValue::Unseen, is_of_trailers: true });
             }
             _ => self.unnamed_status.add_named(matches!(field, Field::GrpcMessage { .. })),
         }
