@@ -38,16 +38,6 @@ impl DynamicTable {
     /// Returns whether these trailers are those of a success. A unary call that fails has no message, so the first trailers
     /// of a call that looks unary show which entries mean success, until another call contradicts them.
     pub(in crate::payload) fn shows_success(&mut self, head: &Head, looks_unary: bool) -> bool {
-        if let Some(serial) = head.find_former_success() {
-            let is_success = looks_unary && head.grpc_message.is_none() && head.status.is_none();
-            if is_success
-                && let Ok(position) = usize::try_from(self.added - serial)
-                && let Some(entry) = self.entries.get_mut(position)
-            {
-                *entry = Field::GrpcStatus(Some(0));
-            }
-            return is_success;
-        }
         let values = || head.fields.iter().filter_map(|(field, _)| field.unnamed_value());
         let unseen = || head.fields.iter().filter(|(field, _)| field.is_unseen());
         let mut hasher = DefaultHasher::new();
@@ -62,6 +52,18 @@ impl DynamicTable {
             || head.is_size_limit
             || values().any(|value| matches!(value, UnnamedValue::Code(1..)))
             || may_have_text && has_text;
+        // An encoder refers to the success that it has added last.
+        let has_known_success = self.entries.contains(&Field::GrpcStatus(Some(0)));
+        if let Some(serial) = head.find_former_success() {
+            let is_success = looks_unary && !has_error && head.status.is_none() && !has_known_success;
+            if is_success
+                && let Ok(position) = usize::try_from(self.added - serial)
+                && let Some(entry) = self.entries.get_mut(position)
+            {
+                *entry = Field::GrpcStatus(Some(0));
+            }
+            return is_success;
+        }
         if has_error || head.is_partial || head.status.is_some() || self.awaits_anchor() {
             return false;
         }
@@ -70,8 +72,7 @@ impl DynamicTable {
         if is_example && values().take_while(|value| *value != UnnamedValue::Unseen).any(|value| value == zero) {
             return true;
         }
-        // An encoder refers to the success that it has added last.
-        let lacks_newer_success = self.entries.contains(&Field::GrpcStatus(Some(0)))
+        let lacks_newer_success = has_known_success
             || self.entries.contains(&Field::FormerSuccess)
             || self.entries.contains(&Field::Unknown(Unnamed { value: zero, is_of_trailers: true }))
                 && values().all(|value| value != zero);

@@ -139,6 +139,7 @@ fn the_content_type_shows_how_far_missed_blocks_have_moved_the_table() {
 #[test]
 fn a_table_that_may_have_turned_over_proves_no_success() {
     let (begin, empty, end) = (head(b"\x88\xc2\xc1"), whole(b"\x88\xc2\xc0"), stream(b"\xc0"));
+    let moved = head(b"\x88\xc3\xc2");
     check(
         &KNOWN,
         &[
@@ -148,6 +149,10 @@ fn a_table_that_may_have_turned_over_proves_no_success() {
             ("a stream", &[MISSED, begin, end], "gap"),
             ("a text", &[MISSED, begin, unary(b"\xc0\x00\x0cgrpc-message\x02no")], "gap"),
             ("a status in the place of another field", &[MISSED, begin, stream(b"\xc1")], "gap"),
+            ("an unnamed text", &[MISSED, moved, unary(b"\xc1\x7e\x07db down")], "gap"),
+            ("an unnamed number", &[MISSED, moved, unary(b"\x7e\x0213\xc2")], "gap"),
+            ("a newer success", &[MISSED, begin, unary(b"\x7f\x01\x010"), unary(b"\xc1")], "gap"),
+            ("a new trailer", &[MISSED, moved, unary(b"\xc1\x00\x0cgrpc-message\x00\x7e\x02id")], "success"),
             ("a unary call", &[MISSED, begin, unary(b"\xc0")], "success"),
             ("a stream after a unary call", &[MISSED, begin, unary(b"\xc0"), end], "success"),
             ("a new success", &[MISSED, begin, stream(b"\x7f\x01\x010")], "success"),
