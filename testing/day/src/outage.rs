@@ -166,8 +166,9 @@ impl Outage<'_> {
         if before.is_empty() {
             if self.incidents.iter().any(|own| !own.alert.is_empty()) {
                 tally.run_item(&format!("{}: Events", self.folder), || anyhow::bail!("the failed calls have no Event"));
+            } else {
+                println!("not run {}: there is no Event that a restart could repeat", self.folder);
             }
-            println!("not run {}: there is no Event that a restart could repeat", self.folder);
         } else {
             wait_until(self.day.restart_daemons()?, EVENT_SECONDS);
             monitoring::check_events(self.day, tally, self.folder, &before);
