@@ -132,7 +132,7 @@ fn iptables_extensions(programs: &[PathBuf]) -> Result<Vec<PathBuf>> {
 ///
 /// If a kernel has no file for one of these modules, we skip the module: it may be compiled into the kernel or merged
 /// into another module. If the kernel really lacks the feature, the test that needs the feature fails.
-const WANTED_MODULES: [&str; 29] = [
+const WANTED_MODULES: [&str; 30] = [
     "veth",
     "nf_tables",
     "nft_compat",
@@ -150,6 +150,7 @@ const WANTED_MODULES: [&str; 29] = [
     "xt_addrtype",
     "xt_comment",
     "xt_conntrack",
+    "xt_length",
     "xt_limit",
     "xt_mark",
     "xt_multiport",
