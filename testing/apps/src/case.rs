@@ -135,6 +135,8 @@ impl System {
         let alarms = troubles.iter().filter(|trouble| is_alarm(&trouble["class"]));
         let reasons: Vec<_> = alarms.map(|trouble| trouble["reason"].to_string()).collect();
         ensure!(reasons.is_empty(), "false alarms for a system that works: {}", reasons.join(", "));
+        let gaps = answer["gaps"].as_array().context("the answer of `why` has no gaps")?;
+        ensure!(gaps.iter().all(|gap| gap["code"] != "open-outcome"), "doubt about a system that works: {gaps:?}");
         Ok(())
     }
 
