@@ -23,7 +23,8 @@ impl OpenVerdicts {
     pub fn add(&mut self, truth: &Truth, record: &Value) {
         if !has_failed(truth) || has_visible_failure(truth) {
             self.calls += 1;
-            self.open += usize::from(is_open(record));
+            let has_only_class = record["reason"].is_null() && !items(&record["candidates"]).is_empty();
+            self.open += usize::from(is_open(record) || has_only_class);
         }
     }
 

@@ -36,7 +36,9 @@ fn only_a_stated_gap_excuses_a_failure_inside_tls() {
 #[test]
 fn bounds_the_open_verdicts_of_calls_that_a_node_can_see() {
     let decided = json!({ "class": "rejected", "reason": "no-route" });
-    for open in [json!({ "class": "undetermined" }), json!({ "class": "rejected" })] {
+    let candidates = ["service-vip", "host-balanced"].map(|reason| json!({ "reason": reason }));
+    let routed = json!({ "class": "mesh-routed", "candidates": candidates });
+    for open in [json!({ "class": "undetermined" }), json!({ "class": "rejected" }), routed] {
         let passes = |percent: usize, is_delivered: bool, is_secured: bool| {
             let truth = Truth { is_secured, ..make_call("http", is_delivered).1 };
             let mut verdicts = OpenVerdicts::default();
