@@ -178,6 +178,7 @@ codes! {
         SidecarExitedFirst = "sidecar-exited-first",
         OomKilled = "oom-killed",
         OutliersEjected = "outliers-ejected",
+        EndpointUnresolved = "endpoint-unresolved",
         /// For `stale-pod-ip`: the client called a Service, and its proxy chose a pod that no longer exists.
         ProxyOutOfDate = "proxy-out-of-date",
         /// For `sidecar-address-dialled`, like the next three: the system whose default port was called.
@@ -231,7 +232,6 @@ codes! {
         HttpsRedirect = "https-redirect",
         BackendNotGranted = "backend-not-granted",
         EgressWithoutAddress = "egress-without-address",
-        EndpointUnresolved = "endpoint-unresolved",
     }
 }
 

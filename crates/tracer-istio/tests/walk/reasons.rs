@@ -18,7 +18,7 @@ use tracer_istio::walk::walk;
 /// The reasons and causes that the engine's tests and the recorded failures cover. They have no row in the table `ROWS`
 /// below. The simulation never returns these reasons, except `Refused` in a few cases, such as a Service without a
 /// ready endpoint.
-const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 43] = [
+const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 44] = [
     (Reason::FactsMissing, None),
     (Reason::NoPayload, None),
     (Reason::AppNotListening, None),
