@@ -70,10 +70,12 @@ impl Classification {
         let limits = call_limits(index, call, &outcomes, as_of);
         let Some((cause, details)) = explain_unresolved(index, &outcomes, &limits) else { return };
         // Envoy's TCP proxy closes in the same way at the cluster's limit of connections.
-        let overflow = limits
-            .pool
-            .is_some_and(|pool| pool.value.contains("tcp.maxConnections"))
-            .then_some((Reason::CircuitBreakerOpen, None));
+        let pool = limits.pool.filter(|pool| pool.value.contains("tcp.maxConnections"));
+        let overflow = pool.is_some().then_some((Reason::CircuitBreakerOpen, None));
+        let limit =
+            pool.map_or_else(String::new, |pool| format!(", or at the `tcp.maxConnections` in {}", pool.source));
+        // The probes miss a connect without a route (`docs/kernel.md#trap-17`).
+        let details = format!("{details} It closes in the same way if the pod has no route to the address{limit}.");
         let ends = std::iter::once((Reason::NoHealthyUpstream, cause)).chain(overflow).map(|(reason, cause)| {
             PossibleEnd { reason, causes: Causes::from_iter(cause), security: Security::Unknown }
         });

@@ -51,6 +51,7 @@ fn a_close_without_a_connect_blames_dns_only_for_a_name() {
         if is_named {
             assert_eq!(flow.verdict.cause(), Some(Cause::EndpointUnresolved));
             assert!(details(flow).contains("gone.example, the endpoint of ServiceEntry shop/partner"), "{flow:#?}");
+            assert!(details(flow).ends_with("no route to the address."), "{flow:#?}");
         }
     }
 }
