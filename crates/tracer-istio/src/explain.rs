@@ -181,6 +181,10 @@ fn can_end_with(outcome: &Outcome, reason: Reason) -> bool {
         || match reason {
             Reason::AuthorizationDenied => caveats.any(|own| matches!(own, Caveat::AuthorizationPolicy { .. })),
             Reason::TokenRefused => caveats.any(|own| matches!(own, Caveat::UnknownToken { .. })),
+            // The facts do not show whether DNS has an address for an endpoint.
+            Reason::NoHealthyUpstream => {
+                outcome.gateways.is_empty() && hops.flatten().any(|hop| hop.to == HopTarget::Unknown)
+            }
             Reason::TlsInTls => hops.flatten().any(|hop| hop.begins == HopBytes::Tls),
             Reason::UpgradeRefused | Reason::GrpcOverHttp1 => {
                 outcome.path.http_chain || outcome.path.reaches_envoy() || !outcome.gateways.is_empty()

@@ -4,10 +4,14 @@ use super::{CLIENT, SECOND, Scene, details};
 use crate::lab::{endpoint, flows, ip, key};
 use crate::wire::{Connection, Sender, payloads};
 use tracer_engine::socket::{Payload, ResponseBody};
+use tracer_istio::explain::find_caveats;
 use tracer_istio::mesh::facts::{
     Fact, IstioPort, Labels, ServiceEntry, ServiceEntryLocation, ServiceEntryResolution, Timestamp, WorkloadEntry,
 };
+use tracer_istio::mesh::index::Index;
+use tracer_istio::net::Ktime;
 use tracer_istio::verdict::{Cause, Class, Reason};
+use tracer_istio::walk::outcome::Caveat;
 
 const HOST: &str = "partner.example";
 const NAME: &str = "gone.example";
@@ -53,6 +57,21 @@ fn a_close_without_a_connect_blames_dns_only_for_a_name() {
             assert!(details(flow).contains("gone.example, the endpoint of ServiceEntry shop/partner"), "{flow:#?}");
             assert!(details(flow).ends_with("no route to the address."), "{flow:#?}");
         }
+    }
+}
+
+#[test]
+fn a_missing_endpoint_shows_changed_facts_only_for_an_address() {
+    for (address, has_changed) in [(NAME, false), (ADDRESS, true)] {
+        let (mut scene, app) = call_entry("TLS", address, &payloads::tls(HOST));
+        scene.lab.wire.close(&app, Sender::Server);
+        let (records, mut index) = (scene.records(&[CLIENT]), Index::new());
+        for delta in scene.lab.cluster.deltas() {
+            index.apply(Ktime(1), &delta);
+        }
+        let flow = flows(&records)[0];
+        let caveats = find_caveats(&index, &flow.simulation.calls[0], Reason::NoHealthyUpstream, flow.at);
+        assert_eq!(caveats.contains(&Caveat::ChangedFacts), has_changed, "{caveats:?}");
     }
 }
 
