@@ -28,7 +28,6 @@ use clap::ValueEnum;
 use std::path::PathBuf;
 use tracer_api::{Candidate, Coverage, Gap, GuardStatus};
 use tracer_istio::gap::GapKind;
-use tracer_istio::verdict::Reason;
 
 /// The values of `--fail-on` and `--allow-gaps` of `explain`, `why` and `observe`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -43,15 +42,13 @@ impl ClassGuard {
         self.fail_on.iter().any(|code| code == class)
     }
 
-    /// Returns a gap if an undetermined flow may have a class that fails the guard. `is_delivered` means that the flow
-    /// is known to have reached its server.
+    /// Returns a gap if an undetermined flow with a problem may have a class that fails the guard. `is_delivered` means
+    /// that the flow is known to have reached its server.
     fn find_open_outcome(&self, reason: Option<&str>, candidates: &[Candidate], is_delivered: bool) -> Option<Gap> {
-        // With missing or contradicted facts, the candidates are only a prediction. A reason of a newer daemon may mean
-        // the same. A single candidate means that the owner of an address is unknown.
-        let is_exhaustive = reason.map_or(candidates.len() > 1, |reason| reason == Reason::NoPayload.code());
         let (class, reason) = match candidates.iter().find(|own| self.fails_on(&own.class)) {
             Some(Candidate { class, reason, .. }) => (&**class, &**reason),
-            None if is_exhaustive || is_delivered => return None,
+            None if is_delivered => return None,
+            // `Record::has_problem` has already passed the flows whose candidates are exhaustive and all work.
             None => (self.fail_on.first()?.as_str(), reason.unwrap_or("not all candidates are known")),
         };
         let gap = Gap::new(GapKind::OpenOutcome, format!("an undetermined flow may be {class} ({reason})"));

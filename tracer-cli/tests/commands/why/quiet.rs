@@ -146,3 +146,17 @@ fn working_candidates_pass_a_guard_only_if_they_are_exhaustive() {
         }
     }
 }
+
+#[test]
+fn working_routes_do_not_pass_a_connect_that_hangs() {
+    let routes = ["not-in-mesh", "passthrough"].map(|own| json!({"class": "unmeshed", "reason": own, "cause": null}));
+    for (outcome, passes) in [("established", true), ("still-connecting", false)] {
+        let file = journal(&[open_flow(&json!({"outcome": outcome, "candidates": routes}))]);
+        for name in ["why", "observe"] {
+            let mut program = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
+            program.args([name, "--fail-on", "rejected", "--allow-gaps", "node", "--journal"]).arg(file.path());
+            let output = program.output().unwrap();
+            assert_eq!(output.status.success(), passes, "{name} {outcome}: {output:?}");
+        }
+    }
+}
