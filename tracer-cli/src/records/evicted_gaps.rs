@@ -1,7 +1,7 @@
 //! Finds the time for which a recording has only its failure journal. That file lacks the records of gaps, so it proves
 //! that nothing failed only if `FILE.state` shows that there were none. Older daemons wrote their gaps to both files.
 
-use super::journal_text::{open_journal_text, split_lines, to_journal};
+use super::journal_text::{is_failure_journal, open_journal_text, split_lines, to_journal};
 use super::outages::Outages;
 use super::source_state::NoticeOrigin;
 use super::time_spans::TimeRange;
@@ -36,8 +36,11 @@ pub(super) fn find_lone_failure_journal(paths: &[PathBuf]) -> Option<Gap> {
     let names: BTreeSet<PathBuf> = paths.iter().map(|path| restore_name(path)).collect();
     let lone = paths.iter().find(|path| {
         let journal = to_journal(&restore_name(path));
+        // The state is not read for a compressed file's name.
         !names.contains(&journal)
-            && (read_state(&journal).is_empty() || read_first_lines(&failure_journal(&journal)).is_empty())
+            && (!is_failure_journal(path)
+                || read_state(&journal).is_empty()
+                || read_first_lines(&failure_journal(&journal)).is_empty())
     })?;
     let says = format!("a failure journal lacks the records of what was not seen: {}", lone.display());
     Some(Gap::new(GapKind::Window, says).with_remedy("keep FILE and FILE.state beside it, and pass FILE"))

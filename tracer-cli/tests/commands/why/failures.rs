@@ -253,6 +253,7 @@ fn a_failure_journal_is_clear_only_with_its_journal_or_its_state() {
         (&["a.failures"][..], vec![], Some(LONE)),
         (&["a.failures.1"], vec![], Some(LONE)),
         (&["a.failures.gz"], vec![], Some(LONE)),
+        (&["a.failures.1.gz"], vec![outage("gaps-written", 12, 15, 0), stopped.clone()], Some(LONE)),
         (&["a.failures", "b"], vec![], Some(LONE)),
         (&["a.failures", "a"], vec![], None),
         (&["a.failures"], vec![stopped.clone()], None),
@@ -264,6 +265,7 @@ fn a_failure_journal_is_clear_only_with_its_journal_or_its_state() {
             fs::write(dir.path().join(file), join_lines(&errors)).unwrap();
         }
         if !state.is_empty() {
+            fs::write(dir.path().join("a.failures"), join_lines(&errors)).unwrap();
             fs::write(dir.path().join("a.state"), join_lines(&state)).unwrap();
         }
         for name in ["why", "observe"] {
