@@ -29,8 +29,6 @@ type plan struct {
 	*flag.FlagSet
 	gap, jitter, limit, timeout *time.Duration
 	hold                        *string
-	// reconnect replaces a connection that remembers its failures.
-	reconnect func()
 
 	sync.Mutex
 	ok, failedFirst, failedLater int
@@ -83,9 +81,6 @@ func (p *plan) connectAndHold(send func(path string) (failure string, reused boo
 			break
 		} else if tries == 30 {
 			log.Fatalf("cannot hold a working connection: %s", failure)
-		}
-		if p.reconnect != nil {
-			p.reconnect()
 		}
 		time.Sleep(*p.gap)
 	}

@@ -61,22 +61,15 @@ func callRPC(args []string) {
 	workers := p.Int("workers", 1, "how many clients follow the steps, all on one channel")
 	p.Parse(args)
 	connect := func(ctx context.Context, _ string) (net.Conn, error) { return dial(ctx, addressOf("server"), rpcPort) }
-	open := func() *grpc.ClientConn {
-		channel, err := grpc.NewClient(fmt.Sprintf("passthrough:///server:%d", rpcPort),
-			grpc.WithContextDialer(connect), grpc.WithTransportCredentials(insecure.NewCredentials()))
-		must(err)
-		return channel
-	}
-	var channel atomic.Pointer[grpc.ClientConn]
-	channel.Store(open())
-	defer func() { channel.Load().Close() }()
-	// A failure before the hold would leave its status in a part of HPACK's table that a late daemon cannot know.
-	p.reconnect = func() { channel.Swap(open()).Close() }
+	channel, err := grpc.NewClient(fmt.Sprintf("passthrough:///server:%d", rpcPort),
+		grpc.WithContextDialer(connect), grpc.WithTransportCredentials(insecure.NewCredentials()))
+	must(err)
+	defer channel.Close()
 	var used atomic.Bool
 	var running sync.WaitGroup
 	for range *workers {
 		running.Go(func() {
-			p.follow(func(path string) (string, bool) { return invoke(channel.Load(), path, *p.timeout), used.Swap(true) })
+			p.follow(func(path string) (string, bool) { return invoke(channel, path, *p.timeout), used.Swap(true) })
 		})
 	}
 	running.Wait()
