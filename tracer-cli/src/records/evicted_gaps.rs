@@ -1,7 +1,7 @@
 //! Finds the time for which a recording has only its failure journal. That file lacks the records of gaps, so it proves
 //! that nothing failed only if `FILE.state` shows that there were none. Older daemons wrote their gaps to both files.
 
-use super::journal_text::{is_failure_journal, open_journal_text, split_lines, to_journal};
+use super::journal_text::{find_state_file, open_journal_text, split_lines, to_journal, uncompressed};
 use super::outages::Outages;
 use super::source_state::NoticeOrigin;
 use super::time_spans::TimeRange;
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use tracer_api::{Gap, Outage, OutageCause};
 use tracer_istio::gap::GapKind;
 use tracer_recording::aggregate::LONGEST_DELAY;
-use tracer_recording::journal::{failure_journal, predecessor, state_file};
+use tracer_recording::journal::{failure_journal, predecessor};
 use tracer_text::read_json;
 
 /// The number of bytes and of lines from which the beginning of a file is taken. Its first line may have waited.
@@ -23,8 +23,8 @@ const SAMPLE_LINES: usize = 8;
 /// `noticed` has the notices in the lines of the recording.
 pub(super) fn find_evicted_gaps(paths: &[PathBuf], noticed: &Outages) -> Outages {
     let mut outages = Outages::default();
-    for journal in paths.iter().map(|path| to_journal(path)).collect::<BTreeSet<_>>() {
-        if let Some(outage) = find_in_journal(&journal, paths.contains(&journal), noticed) {
+    for journal in paths.iter().map(|path| to_journal(&restore_name(path))).collect::<BTreeSet<_>>() {
+        if let Some(outage) = find_in_journal(&journal, paths, noticed) {
             outages.add(outage);
         }
     }
@@ -36,11 +36,8 @@ pub(super) fn find_lone_failure_journal(paths: &[PathBuf]) -> Option<Gap> {
     let names: BTreeSet<PathBuf> = paths.iter().map(|path| restore_name(path)).collect();
     let lone = paths.iter().find(|path| {
         let journal = to_journal(&restore_name(path));
-        // The state is not read for a compressed file's name.
         !names.contains(&journal)
-            && (!is_failure_journal(path)
-                || read_state(&journal).is_empty()
-                || read_first_lines(&failure_journal(&journal)).is_empty())
+            && (read_state(&journal).is_empty() || read_first_lines(&failure_journal(&journal), paths).is_empty())
     })?;
     let says = format!("a failure journal lacks the records of what was not seen: {}", lone.display());
     Some(Gap::new(GapKind::Window, says).with_remedy("keep FILE and FILE.state beside it, and pass FILE"))
@@ -48,18 +45,18 @@ pub(super) fn find_lone_failure_journal(paths: &[PathBuf]) -> Option<Gap> {
 
 /// Returns the absolute path that a file had before it was compressed.
 fn restore_name(path: &Path) -> PathBuf {
-    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
-    if path.extension().is_some_and(|own| own == "gz" || own == "zst") { path.with_extension("") } else { path }
+    uncompressed(&std::path::absolute(path).unwrap_or_else(|_| path.to_owned()))
 }
 
 fn read_state(journal: &Path) -> Vec<Outage> {
-    split_lines(&read_sample(&state_file(journal))).filter_map(Outage::from_line).collect()
+    split_lines(&read_sample(&find_state_file(journal))).filter_map(Outage::from_line).collect()
 }
 
-/// Without `is_read`, only the failure journal is a part of the recording.
-fn find_in_journal(journal: &Path, is_read: bool, noticed: &Outages) -> Option<Outage> {
-    let first = read_first_lines(&failure_journal(journal)).into_iter().min_by_key(|line| line.time)?;
-    let own = if is_read { read_first_lines(journal) } else { Vec::new() };
+/// Unless `paths` has the journal, only the failure journal is a part of the recording.
+fn find_in_journal(journal: &Path, paths: &[PathBuf], noticed: &Outages) -> Option<Outage> {
+    let first = read_first_lines(&failure_journal(journal), paths).into_iter().min_by_key(|line| line.time)?;
+    let is_read = paths.iter().any(|path| restore_name(path) == journal);
+    let own = if is_read { read_first_lines(journal, paths) } else { Vec::new() };
     if own.iter().any(|line| line.time <= first.time) {
         return None;
     }
@@ -74,10 +71,12 @@ fn find_in_journal(journal: &Path, is_read: bool, noticed: &Outages) -> Option<O
     gaps.to_evicted_gaps(beginning)
 }
 
-/// Returns the first lines of `FILE.1`, or else those of `FILE`.
-fn read_first_lines(path: &Path) -> Vec<NoticeOrigin> {
-    let text =
-        Some(read_sample(&predecessor(path))).filter(|text| !text.is_empty()).unwrap_or_else(|| read_sample(path));
+/// Returns the first lines of `FILE.1`, or else those of `FILE`. Each may have a compressed name in `paths`.
+fn read_first_lines(name: &Path, paths: &[PathBuf]) -> Vec<NoticeOrigin> {
+    let find_given = |name: &Path| paths.iter().find(|path| restore_name(path) == name).cloned();
+    let current = find_given(name).unwrap_or_else(|| name.to_owned());
+    let previous = find_given(&predecessor(name)).unwrap_or_else(|| predecessor(&current));
+    let text = Some(read_sample(&previous)).filter(|text| !text.is_empty()).unwrap_or_else(|| read_sample(&current));
     split_lines(&text).filter_map(|line| read_json(line).ok()).take(SAMPLE_LINES).collect()
 }
 

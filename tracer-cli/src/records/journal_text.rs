@@ -26,6 +26,8 @@ pub(super) const MAX_LINE: usize = 16 << 20;
 /// `TIME stdout F`, after the name of a pod. Text in the middle of a log message is never taken for a record.
 const MAX_PREFIX: usize = 512;
 const MAX_PREFIX_WORDS: usize = 4;
+/// The extensions of compressed files.
+const COMPRESSED: [&str; 2] = ["gz", "zst"];
 
 /// The beginning of every line that a daemon writes.
 static HEAD: LazyLock<memmem::Finder<'static>> = LazyLock::new(|| memmem::Finder::new(r#"{"version":"v1","time":""#));
@@ -69,13 +71,15 @@ impl OpenedFiles {
     /// Returns the lines of a journal's state file, or of the state file at `path`. Call it before `open_set`: an older
     /// state admits at least as much.
     pub(super) fn read_state(&mut self, path: &Path) -> Result<Vec<String>, CommandError> {
-        let path = if is_state_file(path) { path.to_owned() } else { state_file(&to_journal(path)) };
+        // The original may have grown since it was compressed, so its end is not that of the copy.
+        let is_copy = uncompressed(path) != path && uncompressed(path).exists();
+        let path = if is_state_file(path) { path.to_owned() } else { find_state_file(&to_journal(path)) };
         let failed = |error| journal_error(&path, &error);
         let opened = path.is_file().then(|| self.open(path.clone())).transpose().map_err(failed)?;
         let Some((_, file)) = opened.flatten() else { return Ok(Vec::new()) };
         let is_running = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
         let mut text = Vec::new();
-        file.take(STATE_SIZE as u64).read_to_end(&mut text).map_err(failed)?;
+        open_journal_text(&file).and_then(|own| own.take(STATE_SIZE as u64).read_to_end(&mut text)).map_err(failed)?;
         let to_line = |line: &[u8]| match Outage::from_line(line) {
             // A running daemon will write what it holds, as one that stops does. Only its folds take long.
             Some(outage @ Outage { cause: OutageCause::Unfinished, .. }) if is_running => {
@@ -83,7 +87,9 @@ impl OpenedFiles {
             }
             _ => String::from_utf8_lossy(line).into_owned(),
         };
-        Ok(split_lines(&text).map(to_line).collect())
+        let is_end =
+            |line: &str| Outage::from_line(line.as_bytes()).is_some_and(|own| own.cause == OutageCause::Stopped);
+        Ok(split_lines(&text).map(to_line).filter(|line| !(is_copy && is_end(line))).collect())
     }
 
     fn open(&mut self, path: PathBuf) -> io::Result<Option<(PathBuf, File)>> {
@@ -95,18 +101,31 @@ impl OpenedFiles {
     }
 }
 
+/// Returns the path that a file had before it was compressed.
+pub(super) fn uncompressed(path: &Path) -> PathBuf {
+    let is_compressed = path.extension().is_some_and(|own| COMPRESSED.iter().any(|known| own == *known));
+    if is_compressed { path.with_extension("") } else { path.to_owned() }
+}
+
+/// Returns the path of a journal's state file, which may be compressed.
+pub(super) fn find_state_file(journal: &Path) -> PathBuf {
+    let plain = state_file(journal);
+    let compressed = COMPRESSED.map(|own| plain.with_extension(format!("state.{own}")));
+    compressed.into_iter().find(|path| path.is_file() && !plain.exists()).unwrap_or(plain)
+}
+
 /// Returns the path that a file had before a rotation.
 pub(super) fn unrotated(path: &Path) -> PathBuf {
     if path.extension().is_some_and(|extension| extension == "1") { path.with_extension("") } else { path.to_owned() }
 }
 
 pub(super) fn is_failure_journal(path: &Path) -> bool {
-    unrotated(path).extension().is_some_and(|extension| extension == "failures")
+    unrotated(&uncompressed(path)).extension().is_some_and(|extension| extension == "failures")
 }
 
-/// Returns the journal to which a failure journal belongs. Any other path stays as it is.
+/// Returns the journal to which a failure journal belongs. Any other path only loses its `.gz` or `.zst`.
 pub(super) fn to_journal(path: &Path) -> PathBuf {
-    if is_failure_journal(path) { unrotated(path).with_extension("") } else { path.to_owned() }
+    if is_failure_journal(path) { unrotated(&uncompressed(path)).with_extension("") } else { uncompressed(path) }
 }
 
 fn is_state_file(path: &Path) -> bool {

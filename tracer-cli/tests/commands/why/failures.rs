@@ -253,7 +253,8 @@ fn a_failure_journal_is_clear_only_with_its_journal_or_its_state() {
         (&["a.failures"][..], vec![], Some(LONE)),
         (&["a.failures.1"], vec![], Some(LONE)),
         (&["a.failures.gz"], vec![], Some(LONE)),
-        (&["a.failures.1.gz"], vec![outage("gaps-written", 12, 15, 0), stopped.clone()], Some(LONE)),
+        (&["a.failures.1.gz"], vec![outage("gaps-written", 12, 15, 0), stopped.clone()], Some("the failures are kept")),
+        (&["a.failures.gz"], vec![stopped.clone()], None),
         (&["a.failures", "b"], vec![], Some(LONE)),
         (&["a.failures", "a"], vec![], None),
         (&["a.failures"], vec![stopped.clone()], None),
@@ -265,7 +266,6 @@ fn a_failure_journal_is_clear_only_with_its_journal_or_its_state() {
             fs::write(dir.path().join(file), join_lines(&errors)).unwrap();
         }
         if !state.is_empty() {
-            fs::write(dir.path().join("a.failures"), join_lines(&errors)).unwrap();
             fs::write(dir.path().join("a.state"), join_lines(&state)).unwrap();
         }
         for name in ["why", "observe"] {
@@ -420,4 +420,27 @@ fn does_not_show_one_candidate_as_the_reason() {
     });
     let text = stdout(&why(journal(&[line]).path(), &["shop/web"]));
     assert!(text.contains("possibly authorization-denied (external-service)"), "{text}");
+}
+
+#[test]
+fn compressed_names_keep_their_state() {
+    let error = |second| failure(&Flow { second, symptom: true, ..ROUTED }, 1, |_| ());
+    for (notice, gap) in [
+        (outage("gaps-written", 1, 2, 0), None),
+        (outage("gaps-written", 12, 15, 0), Some("the failures are kept")),
+        (outage("failures-unwritten", 12, 15, 1), Some("lacks records from")),
+    ] {
+        for (name, state) in [("why", "a.state"), ("observe", "a.state"), ("why", "a.state.gz")] {
+            let dir = tempfile::tempdir().unwrap();
+            fs::write(dir.path().join("a.gz"), join_lines(&[error(20)])).unwrap();
+            fs::write(dir.path().join("a.failures.gz"), join_lines(&[error(10), error(20)])).unwrap();
+            fs::write(dir.path().join(state), join_lines(&[notice.clone(), outage("stopped", 20, 20, 0)])).unwrap();
+            let mut program = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
+            program.current_dir(&dir).args([name, "--fail-on", "rejected", "--journal", "a.gz", "a.failures.gz"]);
+            let output = program.output().unwrap();
+            let text = stdout(&output) + &stderr(&output);
+            assert_eq!(output.status.success(), gap.is_none(), "{name} {state} {notice}: {text}");
+            assert!(gap.is_none_or(|gap| text.contains(gap)), "{name} {state} {notice}: {text}");
+        }
+    }
 }
