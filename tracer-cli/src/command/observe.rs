@@ -1,11 +1,13 @@
 //! `mesh-tracer observe`: shows flows and failed requests, live or recorded.
 
+mod doubts;
 mod record_text;
 
 use super::text::count;
 use super::{ClassGuard, RecordFormat};
 use crate::records::{Filters, RecordSource, RecordStream, SourceLine, SourceState, StreamEnd, StreamItem};
-use crate::records::{OpenReports, RecordStanding, RecordedGaps, TimeQuestion, TimeRange, UnreadableGateways};
+use crate::records::{RecordStanding, RecordedGaps, TimeQuestion, TimeRange, UnreadableGateways, find_complete_since};
+use doubts::FlowDoubts;
 use jiff::Timestamp;
 use record_text::{compact_line, wide_block};
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,8 +73,7 @@ struct Observer<'o> {
     unmet: Option<Filters>,
     /// The classes of the records with a problem that pass the filters, also of those that `--last` leaves out.
     classes: BTreeSet<Code>,
-    /// The undetermined reports, each with its gap for the guard.
-    open: OpenReports<Option<Gap>>,
+    doubts: FlowDoubts,
     open_outcome: Option<Gap>,
     has_flow_losses: bool,
     unreadable: UnreadableGateways,
@@ -119,7 +120,7 @@ pub async fn observe(
     if end.is_none() {
         observer.source.missing_nodes.extend(stream.missing_nodes());
     }
-    Ok(observer.finish(end))
+    Ok(observer.finish(end, stream.count_tape_nodes(options.range())))
 }
 
 impl ObserveOptions {
@@ -162,7 +163,7 @@ impl<'o> Observer<'o> {
             subject: options.filters.of_subject(),
             unmet: None,
             classes: BTreeSet::new(),
-            open: OpenReports::default(),
+            doubts: FlowDoubts::default(),
             open_outcome: None,
             has_flow_losses: false,
             unreadable: UnreadableGateways::default(),
@@ -178,7 +179,7 @@ impl<'o> Observer<'o> {
         let range = self.options.range();
         self.source.add_line(&line, range);
         if let Ok(Line::Record(record)) = &line.parsed {
-            self.open.settle(record);
+            self.doubts.settle_handshakes(record);
         }
         // A fold without a flow in the range keeps its time, which is outside the range too.
         line.retain_folded(|flow| range.contains(flow.time));
@@ -190,6 +191,7 @@ impl<'o> Observer<'o> {
             return;
         }
         self.unmet.get_or_insert_with(|| self.subject.clone()).remove_met(&record);
+        self.doubts.settle_calls(&record);
         self.has_flow_losses |= record.events_lost > 0;
         self.unreadable.add(record.gateway.as_deref());
         if self.gaps.add(&record) && !self.options.all || !self.options.filters.accept(&record) {
@@ -199,9 +201,10 @@ impl<'o> Observer<'o> {
             self.counts.hidden = self.counts.hidden.saturating_add(record.flow_count());
             return;
         }
-        let gap = self.find_open_outcome(&record);
-        if record.has_problem() && !self.open.try_add(&record, &gap) {
-            self.open_outcome = self.open_outcome.take().or(gap);
+        if record.has_problem() && record.class == Class::Undetermined.code() {
+            let gap = self.find_open_outcome(&record);
+            self.doubts.add(&record, gap);
+        } else if record.has_problem() {
             self.classes.insert(Class::from_code(&record.class).unwrap_or(Class::Undetermined).code().into());
         }
         self.selected += 1;
@@ -212,9 +215,6 @@ impl<'o> Observer<'o> {
     }
 
     fn find_open_outcome(&self, record: &Record) -> Option<Gap> {
-        if record.class != Class::Undetermined.code() || !record.has_problem() {
-            return None;
-        }
         let is_delivered = record.symptom.is_some() || RecordStanding::of(record) == RecordStanding::Working;
         self.options.guard.find_open_outcome(record.reason.as_deref(), &record.candidates, is_delivered)
     }
@@ -238,13 +238,18 @@ impl<'o> Observer<'o> {
     }
 
     /// `end` is `None` after an interrupt.
-    fn finish(mut self, end: Option<StreamEnd>) -> ObserveSummary {
+    fn finish(mut self, end: Option<StreamEnd>, tape_nodes: Option<u64>) -> ObserveSummary {
         let options = self.options;
         let is_unfinished = end.is_none() && !options.follow;
         let end = end.unwrap_or_default();
         self.source.add_end(&end);
-        self.classes.extend((!self.open.is_empty()).then(|| Class::Undetermined.code().into()));
-        self.open_outcome = self.open_outcome.or_else(|| self.open.values().find_map(Clone::clone));
+        // A filter may hide the client's reports, so their absence then proves nothing.
+        let is_watched = options.filters.0.is_empty()
+            && !self.has_flow_losses
+            && self.source.has_all_nodes(tape_nodes)
+            && find_complete_since(&self.source, &self.gaps, &options.source, &self.question()).is_some();
+        self.classes.extend(self.doubts.list_unsettled(is_watched).next().map(|_| Class::Undetermined.code().into()));
+        self.open_outcome = self.doubts.list_unsettled(is_watched).flatten().next().cloned();
         let mut coverage = self.find_coverage();
         if is_unfinished {
             coverage.add(Gap::new(GapKind::Window, "the command was interrupted").with_remedy("let it finish"));
@@ -266,8 +271,20 @@ impl<'o> Observer<'o> {
         }
     }
 
+    fn question(&self) -> TimeQuestion {
+        let ObserveOptions { source, since, until, now, guard, .. } = self.options;
+        let end = until.or(now.filter(|_| source.is_recording()));
+        TimeQuestion {
+            range: TimeRange { until: end.unwrap_or(Timestamp::MAX), ..self.options.range() },
+            is_since_given: since.is_some(),
+            is_until_given: until.is_some(),
+            needs_all_records: guard.fails_on(Class::Undetermined.code())
+                || !self.options.is_guard() && self.subject == self.options.filters,
+        }
+    }
+
     fn find_coverage(&self) -> Coverage {
-        let ObserveOptions { source, since, until, now, guard, follow, .. } = self.options;
+        let ObserveOptions { source, since, guard, follow, .. } = self.options;
         let says = match &self.unmet {
             None if self.subject.0.is_empty() => Some("no connection was seen"),
             None => Some("no connection was seen that has these names, addresses and ports"),
@@ -285,14 +302,7 @@ impl<'o> Observer<'o> {
             Gap::new(GapKind::NeverSeen, says).with_remedy(remedy)
         });
         let mut coverage = Coverage::new(self.source.find_lack(source).or(lack));
-        let end = until.or(now.filter(|_| source.is_recording()));
-        let question = TimeQuestion {
-            range: TimeRange { until: end.unwrap_or(Timestamp::MAX), ..self.options.range() },
-            is_since_given: since.is_some(),
-            is_until_given: until.is_some(),
-            needs_all_records: guard.fails_on(Class::Undetermined.code())
-                || !self.options.is_guard() && self.subject == self.options.filters,
-        };
+        let question = self.question();
         self.source.cover(source, &question, self.classes.contains(Class::Rejected.code()), &mut coverage);
         if since.is_none() && !follow && self.source.statuses.iter().any(|own| own.records.complete_since.is_some()) {
             let gap = Gap::new(GapKind::Window, "a daemon has more records than its backlog");

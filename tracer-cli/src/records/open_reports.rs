@@ -52,10 +52,6 @@ impl<T: Clone> OpenReports<T> {
         handshake.as_deref().filter(|_| is_open && revises.is_none() && repeated.is_none() && has_room)
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
-        self.open.is_empty()
-    }
-
     pub(crate) fn values(&self) -> impl Iterator<Item = &T> {
         self.open.values().flatten()
     }

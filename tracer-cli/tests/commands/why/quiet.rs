@@ -160,3 +160,24 @@ fn working_routes_do_not_pass_a_connect_that_hangs() {
         }
     }
 }
+
+#[test]
+fn observe_drops_a_doubt_only_for_a_success_of_the_same_flow_or_pool() {
+    let connect = open_flow(&json!({"id": "n1-1-7", "outcome": "still-connecting"}));
+    let mut pooled: Value = serde_json::from_str(&open_flow(&json!({"reporter": "destination"}))).unwrap();
+    pooled["client"]["mesh"] = json!("sidecar");
+    let (pooled, later) = (open_flow(&pooled), Flow { second: 30, id: 7, ..ROUTED });
+    for (lines, passes) in [
+        ([connect.clone(), record(&later)], true),
+        ([connect, record(&Flow { id: 8, ..later })], false),
+        ([pooled.clone(), record(&later)], true),
+        ([pooled, changed(&later, |value| value["client"]["ip"] = json!("10.9.9.9"))], false),
+    ] {
+        let file = journal(&lines);
+        let mut program = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
+        program.args(["observe", "--fail-on", "rejected", "--allow-gaps", "node", "--journal"]).arg(file.path());
+        let output = program.output().unwrap();
+        let has_gap = (stdout(&output) + &stderr(&output)).contains("gap (open-outcome)");
+        assert_eq!((output.status.success(), has_gap), (passes, !passes), "{output:?}");
+    }
+}
