@@ -192,6 +192,8 @@ impl<'o> Observer<'o> {
         }
         self.unmet.get_or_insert_with(|| self.subject.clone()).remove_met(&record);
         self.doubts.settle_calls(&record);
+        self.doubts.has_hidden_problem |=
+            record.reporter == "source" && record.has_problem() && !self.options.filters.accept(&record);
         self.has_flow_losses |= record.events_lost > 0;
         self.unreadable.add(record.gateway.as_deref());
         if self.gaps.add(&record) && !self.options.all || !self.options.filters.accept(&record) {

@@ -23,6 +23,8 @@ pub(super) struct FlowDoubts {
     lasting: BTreeMap<DoubtOrigin, Option<Gap>>,
     connects: BTreeMap<String, DoubtOrigin>,
     calls: ClientCalls,
+    /// Whether a filter hides a problem that a client's node reports. Its calls then settle no pool.
+    pub(super) has_hidden_problem: bool,
 }
 
 impl FlowDoubts {
@@ -71,7 +73,12 @@ impl FlowDoubts {
     pub(super) fn list_unsettled(&self, is_watched: bool) -> impl Iterator<Item = Option<&Gap>> {
         let all = self.lasting.iter().chain(self.open.values().map(|doubt| (&doubt.0, &doubt.1)));
         all.filter(|(origin, _)| origin.connect.as_ref().is_none_or(|id| self.connects.contains_key(id)))
-            .filter(move |(origin, _)| origin.pool.as_ref().is_none_or(|pool| !self.calls.has_judged(pool, is_watched)))
+            .filter(move |(origin, _)| {
+                origin
+                    .pool
+                    .as_ref()
+                    .is_none_or(|pool| self.has_hidden_problem || !self.calls.has_judged(pool, is_watched))
+            })
             .map(|(_, gap)| gap.as_ref())
     }
 }

@@ -181,3 +181,16 @@ fn observe_drops_a_doubt_only_for_a_success_of_the_same_flow_or_pool() {
         assert_eq!((output.status.success(), has_gap), (passes, !passes), "{output:?}");
     }
 }
+
+#[test]
+fn a_rejected_call_that_a_filter_hides_settles_no_pool() {
+    let mut pooled: Value = serde_json::from_str(&open_flow(&json!({"reporter": "destination"}))).unwrap();
+    pooled["client"]["mesh"] = json!("sidecar");
+    for (call, passes) in [(ROUTED, true), (REJECTED, false)] {
+        let file = journal(&[open_flow(&pooled), record(&Flow { second: 30, id: 7, ..call })]);
+        let mut program = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
+        program.args(["observe", "--reporter", "destination", "--fail-on", "rejected", "--allow-gaps", "node"]);
+        let output = program.arg("--journal").arg(file.path()).output().unwrap();
+        assert_eq!(output.status.success(), passes, "{output:?}");
+    }
+}
