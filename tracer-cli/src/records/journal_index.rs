@@ -7,7 +7,7 @@
 use super::SourceLine;
 use super::journal_text::{
     MAX_LINE, OpenedFiles, broken_part_error, has_failure_journals, is_failure_journal, journal_error, no_record_error,
-    open_journal_text, split_lines,
+    open_journal_text, split_lines, uncompressed,
 };
 use super::source_state::{NoticeOrigin, SourceState};
 use super::time_spans::{TimeRange, run_of};
@@ -78,7 +78,8 @@ impl JournalIndex {
         let mut needs_folds = false;
         for path in paths {
             let own = opened.read_state(path)?;
-            let has_state = !own.is_empty();
+            // The state of a compressed copy may lack its end.
+            let has_state = !own.is_empty() && uncompressed(path) == *path;
             state.extend(own);
             let Some(set) = opened.open_set(path, true)? else { continue };
             needs_folds |= !has_state;
