@@ -165,7 +165,9 @@ impl Outage<'_> {
         let before = monitoring::read_events(self.day)?;
         if before.is_empty() {
             if self.incidents.iter().any(|own| !own.alert.is_empty()) {
-                tally.run_item(&format!("{}: Events", self.folder), || anyhow::bail!("the failed calls have no Event"));
+                tally.run_item(&format!("{}: Events", self.folder), || {
+                    Err(anyhow::anyhow!("the failed calls have no Event"))
+                });
             } else {
                 println!("not run {}: there is no Event that a restart could repeat", self.folder);
             }
