@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use tracer_istio::mesh::facts::Kind;
-use tracer_kube::watch::{ApiConnection, ApiTarget, ClusterWatch, Rbac, WatchState};
+use tracer_kube::watch::{ApiConnection, ApiTarget, ApiTiming, ClusterWatch, Rbac, WatchState};
 use tracer_lab::kubernetes::{
     ApiServer, ApiServerOptions, FaultProxy, ServiceAccount, parse_objects, render_kubeconfig,
 };
@@ -119,7 +120,9 @@ async fn reports_an_invalid_token_and_reads_a_new_one_without_a_restart() {
     let proxy = FaultProxy::start(server.admin()).await.unwrap();
     let old = user.token(server).await.unwrap();
     let file = write_file(server, &render_kubeconfig(&proxy.url(), None, &format!("{{token: {old}}}")));
-    let mut watcher = TestWatcher::start(cluster_watch(), connect(file.clone()).await);
+    // Absent kinds ask one after another. On a busy machine, quick retries of all other watches would starve them.
+    let timing = ApiTiming { min_backoff: Duration::from_secs(1), max_backoff: Duration::from_secs(8), ..timing() };
+    let mut watcher = TestWatcher::start(ClusterWatch { timing, ..cluster_watch() }, connect(file.clone()).await);
     watcher.wait_until_synced().await;
     let account = account_object(&user);
     server.admin().delete(&account).await.unwrap();
