@@ -35,7 +35,9 @@ impl FlowDoubts {
 
     /// Takes a record of the question's subject and time range.
     pub(super) fn settle_calls(&mut self, record: &Record) {
-        self.calls.add(record);
+        if record.traffic == "app" {
+            self.calls.add(record);
+        }
         if self.connects.is_empty()
             || record.is_failure()
             || !matches!(&*record.outcome, "established" | "closed" | "reset")
