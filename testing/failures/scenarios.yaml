@@ -416,7 +416,10 @@
   steps:
   - iptables client -A INPUT -p udp --sport 53 -j DROP
   - lookup -with=go -timeout=3s 1xserver
+  # A question that comes 5 s after an unanswered one counts as its repetition. The pauses keep them further apart.
+  - sleep 3
   - lookup -with=musl 1xserver
+  - sleep 3
   - lookup -with=glibc 1xserver
   reproduced: lookup server
   expect: dns-no-answer/policy-egress
