@@ -276,10 +276,12 @@ fn lets_the_node_of_the_client_judge_a_pooled_connection() {
     let [pooled, own] = ["destination", "source"]
         .map(|side| open_flow(&json!({"id": "n1-1-2", "reporter": side, "seen_from": "middle", "bytes_sent": 0})));
     let [call, other] = [ROUTED, Flow { server: "shop/stock-0", ..ROUTED }].map(|flow| record(&flow));
+    let probe = call.replace(r#""traffic":"app""#, r#""traffic":"probe""#);
     for (first, second, conclusion) in [
         (&pooled, &call, "clear"),
         (&call, &pooled, "clear"),
         (&pooled, &other, "incomplete"),
+        (&pooled, &probe, "incomplete"),
         (&own, &call, "incomplete"),
     ] {
         let lines = format!("{first}\n{second}\n");

@@ -183,15 +183,15 @@ fn observe_drops_a_doubt_only_for_a_success_of_the_same_flow_or_pool() {
 }
 
 #[test]
-fn only_a_call_of_an_application_settles_a_pool_for_observe() {
+fn only_traffic_that_is_shown_settles_a_pool_for_observe() {
     let mut pooled: Value = serde_json::from_str(&open_flow(&json!({"reporter": "destination"}))).unwrap();
     pooled["client"]["mesh"] = json!("sidecar");
     let call = record(&Flow { second: 30, id: 7, ..ROUTED });
-    for (traffic, status) in [("app", 0), ("probe", 1)] {
+    for (traffic, flag, status) in [("app", None, 0), ("probe", None, 1), ("probe", Some("--all"), 0)] {
         let call = call.replace(r#""traffic":"app""#, &format!(r#""traffic":"{traffic}""#));
         let file = journal(&[open_flow(&pooled), call]);
         let mut program = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
-        program.args(["observe", "--fail-on", "rejected", "--allow-gaps", "node"]);
+        program.args(["observe", "--fail-on", "rejected", "--allow-gaps", "node"]).args(flag);
         let output = program.arg("--journal").arg(file.path()).output().unwrap();
         assert_eq!(output.status.code(), Some(status), "{output:?}");
     }
