@@ -2,9 +2,9 @@
 
 use super::connection::{ApiConnection, ApiError};
 use super::network_policy_gate::namespaced_policy_kinds;
+use super::response::ApiResponse;
 use super::timing::ApiTiming;
 use super::{WatchScope, WatchedCollection};
-use hyper::Request;
 use kube::Client;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -257,9 +257,8 @@ impl ApiDiscovery {
     }
 
     async fn get<T: for<'de> Deserialize<'de>>(&self, path: &str) -> Result<T, ApiError> {
-        let request = Request::get(path).body(Vec::new()).map_err(kube::Error::HttpError)?;
-        let text = self.client.request_text(request).await?;
-        read_json(text.as_bytes()).map_err(|error| ApiError::from(kube::Error::SerdeError(error)))
+        let content = ApiResponse::get(&self.client, path, self.timing.idle_timeout).await?;
+        read_json(&content).map_err(|error| ApiError::from(kube::Error::SerdeError(error)))
     }
 }
 
@@ -267,5 +266,32 @@ impl DiscoveredGroup {
     fn version_of(&self, kind: ObjectKind) -> Option<&'static str> {
         let has_kind = |version: &&str| self.versions.get(*version).is_some_and(|names| names.contains(kind.plural()));
         VERSIONS.into_iter().find(has_kind)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::{StreamExt, stream};
+    use http_body_util::StreamBody;
+    use hyper::body::{Bytes, Frame};
+    use hyper::{Request, Response};
+    use kube::client::Body;
+    use std::convert::Infallible;
+
+    #[tokio::test(start_paused = true)]
+    async fn gives_up_on_an_answer_that_stalls_or_has_no_end() {
+        for (megabytes, why) in [(1, "no data for 30s"), (17, "/apis has more than")] {
+            let service = tower::service_fn(move |_: Request<Body>| async move {
+                let frames = (0..megabytes).map(|_| Ok::<_, Infallible>(Frame::data(Bytes::from(vec![b' '; 1 << 20]))));
+                Response::builder().body(StreamBody::new(stream::iter(frames).chain(stream::pending())))
+            });
+            let (client, timing) = (Client::new(service, "default"), ApiTiming::default());
+            let patience = 2 * timing.idle_timeout;
+            let discovery = ApiDiscovery { client, timing, state: Arc::default() };
+            let found = tokio::time::timeout(patience, discovery.find_version(ObjectKind::Sidecar)).await;
+            let error = found.unwrap().unwrap_err();
+            assert!(error.why.starts_with(why), "{error:?}");
+        }
     }
 }

@@ -8,6 +8,7 @@ mod retry;
 pub(crate) use retry::follow_retry_after;
 
 use super::WatchActivity;
+use super::response::ApiResponse;
 use super::timing::{ApiTiming, add_jitter};
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt;
@@ -309,13 +310,9 @@ impl ApiConnection {
     /// `ConnectError::Unreachable` may be temporary. All other errors last until the configuration is changed.
     pub fn check_access(self: &Arc<Self>) -> BoxFuture<'_, Result<(), ConnectError>> {
         Box::pin(async move {
-            let request = Request::get("/version").body(Vec::new()).map_err(kube::Error::HttpError);
-            let response = match request {
-                Ok(request) => follow_retry_after(self.client(Arc::default())).request_text(request).await,
-                Err(error) => Err(error),
-            };
-            let Err(error) = response else { return Ok(()) };
-            let ApiError { kind, why } = ApiError::from(error);
+            let client = follow_retry_after(self.client(Arc::default()));
+            let response = ApiResponse::get(&client, "/version", self.timing.idle_timeout).await;
+            let Err(ApiError { kind, why }) = response else { return Ok(()) };
             let url = self.target.read_config().await?.cluster_url.to_string();
             Err(match kind {
                 ApiErrorKind::Certificate => ConnectError::Certificate { url, why },

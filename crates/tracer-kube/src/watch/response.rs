@@ -1,4 +1,4 @@
-//! Responses of the API server to list requests. They may be compressed, and they may be protobuf instead of JSON.
+//! Responses of the API server, except to watches. They may be compressed, and they may be protobuf instead of JSON.
 
 use super::connection::{ApiError, ApiErrorKind};
 use flate2::write::GzDecoder;
@@ -68,6 +68,15 @@ impl ApiResponse {
         Err(read_error(status.as_u16(), &content))
     }
 
+    /// Returns the JSON of a single object.
+    pub(super) async fn get(client: &Client, path: &str, idle_timeout: Duration) -> Result<Vec<u8>, ApiError> {
+        let request = Request::get(path).body(Vec::new()).map_err(kube::Error::HttpError)?;
+        let content = Self::open(client, request, false, idle_timeout).await?.read_all(MAX_OBJECT_BYTES).await?;
+        content.ok_or_else(|| {
+            ApiError::new(ApiErrorKind::Server, format!("{path} has more than {MAX_OBJECT_BYTES} bytes"))
+        })
+    }
+
     /// Returns whether the content is protobuf.
     pub(super) fn is_protobuf(&self) -> bool {
         let content_type = self.response.headers().get(CONTENT_TYPE);
@@ -86,8 +95,9 @@ impl ApiResponse {
 
     /// Waits for more content. Returns `false` at the end of the response.
     async fn read_more(&mut self) -> Result<bool, ApiError> {
-        let timeout =
-            |_| ApiError::new(ApiErrorKind::Unreachable, format!("no data for {:?} during a list", self.idle_timeout));
+        let timeout = |_| {
+            ApiError::new(ApiErrorKind::Unreachable, format!("no data for {:?} during a response", self.idle_timeout))
+        };
         let frame = tokio::time::timeout(self.idle_timeout, self.response.frame()).await.map_err(timeout)?;
         let decompressed = match (frame.transpose()?.map(hyper::body::Frame::into_data), &mut self.content) {
             (Some(Ok(data)), DecompressedContent::Plain(received)) => {
