@@ -53,15 +53,24 @@ pub extern "C" fn detect_late_http2(
 const _: () = assert!(SENT == 0 && RECEIVED == 1);
 
 /// Returns whether the payload is one frame, or begins with two. Lengths and small numbers in a binary protocol such as
-/// Kafka's can look like frames without flags, so one of two frames must be HEADERS or PING.
+/// Kafka's can look like frames without flags, so one of two frames must be HEADERS or PING, or both a reset.
 #[inline(always)]
 fn begins_with_frames(ctx: &SkBuffContext, offset: u32, length: u32) -> bool {
     let is_distinct = |frame: Frame| matches!(frame.kind, HEADERS | PING);
     read_usual_frame(ctx, offset).is_some_and(|first| {
         let end = FRAME_HEADER + first.length;
-        (is_distinct(first) || first.kind == WINDOW_UPDATE)
-            && (end == length
-                || read_usual_frame(ctx, offset + end).is_some_and(|second| is_distinct(first) || is_distinct(second)))
+        // A reset without an error follows trailers, which may have been missed.
+        let is_reset = first.kind == RST_STREAM
+            && first.stream & 1 == 1
+            && read_words(ctx, offset + FRAME_HEADER, 4).is_some_and(|[code, _]| code as u32 != 0);
+        let can_be_alone = is_distinct(first) || is_reset || first.kind == WINDOW_UPDATE;
+        if end == length {
+            return can_be_alone;
+        }
+        read_usual_frame(ctx, offset + end).is_some_and(|second| match first.kind {
+            DATA => second.kind == HEADERS && second.stream == first.stream && second.flags & END_STREAM != 0,
+            _ => can_be_alone && (is_distinct(first) || is_distinct(second) || is_reset && second.kind == RST_STREAM),
+        })
     })
 }
 

@@ -3,7 +3,7 @@
 use super::{GET, PREFACE, Pair, call, dialogue, errors, frame, literal, statuses, trace};
 use crate::harness::{Namespace, Trace};
 use std::collections::BTreeSet;
-use tracer_engine::socket::{Direction, Protocol, SocketChange};
+use tracer_engine::socket::{AnswerError, Direction, Protocol, SocketChange};
 
 fn unavailable(stream: u32) -> Vec<u8> {
     frame(1, 5, stream, &[&b"\x88"[..], &literal("grpc-status", "14")].concat())
@@ -33,6 +33,26 @@ async fn reads_an_older_connection_whichever_frame_comes_first() {
     trace.detach();
     assert_eq!(statuses(&errors(&trace)), [(503, None); 6]);
     assert!(errors(&trace).iter().all(|answer| answer.direction == Direction::Received));
+}
+
+#[tokio::test]
+async fn reads_the_end_of_an_older_stream_that_was_idle() {
+    let reset = |stream, code| frame(3, 0, stream, &[0, 0, 0, code]);
+    let last = |status| [frame(0, 0, 7, &[0; 5]), frame(1, 5, 7, &literal("grpc-status", status))].concat();
+    let ends = [reset(7, 2), [reset(7, 2), reset(9, 2)].concat(), last("14"), reset(7, 0), last("0")];
+    let namespace = Namespace::new();
+    let mut pairs = namespace.run(|| [(); 5].map(|()| Pair::open()));
+    for pair in &mut pairs {
+        pair.start_http2();
+    }
+    let mut trace = Trace::of(&namespace);
+    for (pair, end) in pairs.iter_mut().zip(&ends) {
+        pair.answer(end);
+    }
+    trace.detach();
+    let found: Vec<_> = errors(&trace).iter().filter_map(|answer| answer.error).collect();
+    let internal = AnswerError::StreamReset(2);
+    assert_eq!(found, [internal, internal, internal, AnswerError::Trailers { grpc_status: 14 }]);
 }
 
 #[tokio::test]
