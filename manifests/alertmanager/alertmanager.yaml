@@ -9,6 +9,10 @@ route:
   routes:
   - matchers: ['alertname=~"MeshTracer.*"', 'severity="info"']
     receiver: mesh-tracer-info
+  # The labels of a call to a cluster IP can lack its server. One page for a reason, instead of one for each client.
+  - matchers: ['alertname=~"MeshTracer.*"', 'destination_workload="unknown"', 'destination_service_name=""']
+    group_by: [cluster, reason]
+    group_wait: 1m
   # One page for a server, with all its clients and reasons. The wait covers the scrapes of the other nodes.
   - matchers: ['alertname=~"MeshTracer.*"', 'subject!=""']
     group_by: [cluster, subject]

@@ -194,7 +194,7 @@ impl RecordHub {
         let refused = |error: String| Refusal { error };
         let Some(flow) = self.origin.parse_record_id(id) else {
             return Err(refused(format!(
-                "{id:?} is not a flow that this daemon on {} reported; `observe -o json` shows the ids",
+                "{id:?} is not a flow that this daemon on {} reported since its start; `observe -o json` shows the ids",
                 self.origin.node
             )));
         };

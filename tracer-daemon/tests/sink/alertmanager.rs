@@ -10,7 +10,12 @@ use std::time::Duration;
 use tracer_lab::prometheus::locate_program;
 
 /// The alerts of each page. Each `cluster` is a separate situation.
-const PAGES: [&[&str]; 10] = [
+const PAGES: [&[&str]; 12] = [
+    &[
+        "RequestsFailed web>? cluster=c subject=shop/web reason=authorization-denied",
+        "FlowsRejected api>? cluster=c subject=shop/api reason=authorization-denied",
+    ],
+    &["RequestsFailed web>? cluster=c subject=shop/web reason=no-healthy-upstream"],
     &["JobCallsFailed billing>?>db cluster=a subject=shop/db reason=refused"],
     &["IstiodUnreachable cluster=a subject=shop/istiod"],
     &[

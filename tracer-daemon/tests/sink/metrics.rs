@@ -581,6 +581,29 @@ fn has_job_success(exposition: &Exposition) -> bool {
 }
 
 #[test]
+fn another_outside_server_does_not_end_a_jobs_failure() {
+    use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
+    let call = |mut record: FlowRecord, (port, host): (u16, Option<&str>)| {
+        (record.server.identity, record.server.service, record.server.port) = (Attribution::External, None, port);
+        let sends = ClientBytes::Tls { sni: MaybeKnown::Known(host.map(Into::into)), alpn: smallvec![] };
+        let (from, to) = (CallSource::Ip(record.client.ip), tracer_istio::net::Endpoint::new(record.server.ip, port));
+        record.simulation.calls =
+            [Call { from, to, sends, uid: None, request: None, circumstances: Circumstances::default() }].into();
+        of_job("backup", 1, record)
+    };
+    let (store, chat) = ((443, Some("store.example")), (443, Some("chat.example")));
+    for (failed, worked, has_ended) in
+        [(store, store, true), ((443, None), store, true), (store, chat, false), ((22, None), chat, false)]
+    {
+        let (mut flow_metrics, _, exposition) = register(10_000);
+        flow_metrics.record(&call(rejected(), failed));
+        flow_metrics.record(&call(rejected(), worked));
+        flow_metrics.record(&call(healthy(), worked));
+        assert_eq!(has_job_success(&exposition), has_ended, "{failed:?} {worked:?}");
+    }
+}
+
+#[test]
 fn a_job_must_resolve_each_name_that_it_has_missed_recently() {
     let look_up = |number: u8, result, record: FlowRecord| {
         let name = format!("db-{number}").into();

@@ -13,12 +13,13 @@ use tracer_engine::record::{Attribution, EvidenceKind, FlowRecord, Reporter, Tra
 use tracer_engine::socket::{Lookup, LookupResult};
 use tracer_istio::net::{Ktime, Name};
 use tracer_istio::verdict::{Class, Reason, ReasonTrait, Symptom};
+use tracer_istio::walk::outcome::{ClientBytes, MaybeKnown};
 use tracer_recording::fair::{FairStore, Ticket};
 use tracer_system::clock;
 
 /// The number of series in each family. Beyond it, the namespace with the most series loses its idlest one.
 const MAX_SERIES: usize = 256;
-/// The number of missed DNS names that are kept for one Job and server.
+/// The number of missed DNS names, and of failed outside calls, that are kept for one Job and server.
 const MAX_NAMES: usize = 16;
 
 #[derive(Debug)]
@@ -27,8 +28,18 @@ pub(super) struct JobMetrics {
     successes: TimeFamily<PeerLabels>,
     /// The unresolved DNS names of the peers in `failures`, each with its last miss. `None` stands for names that were not kept.
     missed_names: HashMap<PeerLabels, HashMap<Option<Name>, Ktime>>,
+    /// The failed calls of the last run of each peer in `failures` whose labels name no server.
+    outside_calls: HashMap<PeerLabels, Vec<OutsideCall>>,
     /// The Unix time of `Ktime(0)` in seconds.
     booted: f64,
+}
+
+/// The address is left out, because a retry can take another one of the same name.
+#[derive(PartialEq, Debug)]
+struct OutsideCall {
+    pod: Name,
+    port: u16,
+    host: Option<Name>,
 }
 
 #[derive(Debug)]
@@ -46,7 +57,13 @@ impl JobMetrics {
         registry.register_with_unit("job_last_failure_timestamp", help, Unit::Seconds, failures.family.clone());
         let help = "Time of the last connection of a Job or CronJob that got through";
         registry.register_with_unit("job_last_success_timestamp", help, Unit::Seconds, successes.family.clone());
-        Self { failures, successes, missed_names: HashMap::new(), booted: find_boot_time() }
+        Self {
+            failures,
+            successes,
+            missed_names: HashMap::new(),
+            outside_calls: HashMap::new(),
+            booted: find_boot_time(),
+        }
     }
 
     pub(super) fn record(&mut self, record: &FlowRecord) {
@@ -76,10 +93,31 @@ impl JobMetrics {
             let labels = RejectionLabels { peers, ..RejectionLabels::of(record) };
             if let Some(lookup) = &record.lookup {
                 self.note_missed_name(&labels.peers, lookup, *at);
+            } else if record.server.identity == Attribution::External && record.server.service.is_none() {
+                self.note_outside_failure(&labels.peers, OutsideCall::of(record, &pod.pod.name));
             }
             self.failures.set(labels, time, *at, &pod.pod.namespace);
         } else if verdict.class != Class::Rejected && !is_later_request && has_succeeded {
+            if let Some(failed) = self.outside_calls.get_mut(&peers) {
+                let success = OutsideCall::of(record, &pod.pod.name);
+                failed.retain(|own| own.outlasts(&success));
+                if !failed.is_empty() {
+                    return;
+                }
+            }
+            self.outside_calls.remove(&peers);
             self.successes.set(peers, time, *at, &pod.pod.namespace);
+        }
+    }
+
+    fn note_outside_failure(&mut self, peers: &PeerLabels, call: OutsideCall) {
+        if self.outside_calls.len() >= 2 * MAX_SERIES {
+            self.outside_calls.retain(|own, _| self.failures.known.keys().any(|labels| labels.peers == *own));
+        }
+        let failed = self.outside_calls.entry(peers.clone()).or_default();
+        failed.retain(|own| own.pod == call.pod);
+        if failed.len() < MAX_NAMES && !failed.contains(&call) {
+            failed.push(call);
         }
     }
 
@@ -118,6 +156,26 @@ impl JobMetrics {
             !names.is_empty()
         });
         self.successes.expire(before);
+    }
+}
+
+impl OutsideCall {
+    fn of(record: &FlowRecord, pod: &Name) -> Self {
+        let host = match &record.simulation.calls[..] {
+            [call] => match &call.sends {
+                ClientBytes::Http { host: MaybeKnown::Known(name), .. }
+                | ClientBytes::Tls { sni: MaybeKnown::Known(name), .. } => name.clone(),
+                _ => None,
+            },
+            _ => None,
+        };
+        Self { pod: pod.clone(), port: record.server.port, host }
+    }
+
+    /// Returns whether this failure remains, because the same run has only reached another server.
+    fn outlasts(&self, success: &Self) -> bool {
+        let is_other_host = self.host.is_some() && success.host.is_some() && self.host != success.host;
+        self.pod == success.pod && (self.port != success.port || is_other_host)
     }
 }
 
