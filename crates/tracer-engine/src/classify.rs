@@ -24,7 +24,7 @@ mod unresolved;
 
 pub(crate) use calls::{client_bytes, to_accepting_pod};
 pub(crate) use gateway::{find_accepting_gateway, find_called_gateway, find_gateway};
-pub(crate) use older::find_likely_service;
+pub(crate) use older::{find_likely_service, is_older_tls};
 pub use predictor::FactsPredictor;
 pub use report::Classification;
 pub(crate) use report::{connect_outcome, find_assumption, unmatched_syn_record};
@@ -460,6 +460,7 @@ fn reporter(index: &Index, flow: &FlowView<'_>, attached: Ktime) -> Option<Repor
     match (flow.root.client.as_ref(), flow.root.server.as_ref()) {
         (Some(client), _) => match client.role {
             SocketRole::Proxy if flow.root.ambiguous || flow.is_proxy_internal || client.adopted => None,
+            SocketRole::Proxy if flow.is_of_older_proxy && older::may_be_upstream(index, client) => None,
             // Without the accepted connection, a proxy's own one looks like an application that imitates the proxy.
             SocketRole::Proxy if flow.may_lack_parent() => None,
             SocketRole::App if client.lookalike == Some(ProxyLookalike::ZtunnelMark) && flow.may_lack_parent() => None,

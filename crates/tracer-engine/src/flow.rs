@@ -406,6 +406,9 @@ impl FlowTable {
             SocketRole::Inbound => self.add_proxy(&socket, socket.local.ip),
             _ => {}
         }
+        if adopted && matches!(role, SocketRole::Capture | SocketRole::Proxy) {
+            self.proxies.entry(netns).or_default().is_older = true;
+        }
         if side == Side::Server && role::has_ztunnel_mark(&socket) && predictor.may_be_ztunnel(&socket, event.at) {
             self.ztunnel = Some(socket.owner.cgroup);
         }

@@ -16,6 +16,9 @@ use tracer_istio::net::{Endpoint, Ktime, Name};
 use tracer_istio::verdict::{CandidateReason, Class, FixGoal, Reason, Symptom, Verdict, reason_text};
 use tracer_istio::walk::outcome::{Call, Component, Step};
 
+/// A sentence of an explanation that stays true when advice replaces the rest.
+pub const INEXACT_COUNT: &str = "The count can include statuses that the application sent without a text.";
+
 /// Any record that the engine emits.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Record {

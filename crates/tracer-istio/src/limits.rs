@@ -8,7 +8,7 @@ use crate::mesh::facts::{
 use crate::mesh::index::Index;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::{RegistryPort, RegistryService, ServiceRegistry};
-use crate::net::Ktime;
+use crate::net::{Endpoint, Ktime, Name};
 use crate::walk::outcome::{Call, CallSource, EnvoyCluster, Outcome};
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
@@ -94,10 +94,11 @@ pub fn call_limits(index: &Index, call: &Call, outcomes: &[Outcome], as_of: Ktim
             None if path.hop.is_some() => limits.add_mesh_pool(scope.mesh),
             None => {}
         }
-        if let Some(cluster) =
-            cluster.filter(|_| *proxy.enrolment == Enrolment::Gateway && !path.by_waypoint && !is_routed)
-        {
-            limits.add_gateway_timeouts(index, cluster);
+        if *proxy.enrolment == Enrolment::Gateway && !path.by_waypoint && !is_routed {
+            match cluster {
+                Some(cluster) => limits.add_gateway_timeouts(index, &cluster.host),
+                None => limits.add_gateway_backend(index, call.to),
+            }
         }
         idle_timeout = idle_timeout.or_else(|| proxy_idle_timeout(index, proxy));
     }
@@ -124,14 +125,24 @@ impl CallLimits {
         }
     }
 
-    /// Adds the timeouts of all gateways' routes to this cluster. A gateway's connection to a backend serves all of
+    /// Adds the Services with this endpoint, and their timeouts. Only the handshake of mutual TLS shows the cluster.
+    fn add_gateway_backend(&mut self, index: &Index, to: Endpoint) {
+        for (service, ..) in index.services_with_endpoint(to.ip.to_canonical()).filter(|own| own.2 == to.port) {
+            if service.registry == ServiceRegistry::Kubernetes && !self.services.contains(&service.key) {
+                self.services.push(service.key.clone());
+            }
+            self.add_gateway_timeouts(index, &service.hostname);
+        }
+    }
+
+    /// Adds the timeouts of all gateways' routes to this host. A gateway's connection to a backend serves all of
     /// them.
-    fn add_gateway_timeouts(&mut self, index: &Index, cluster: &EnvoyCluster) {
+    fn add_gateway_timeouts(&mut self, index: &Index, backend: &Name) {
         for routes in index.routes_of_gateways() {
             for route in routes.http.iter().filter(|route| route.timeouts != RouteTimeouts::default()) {
                 let mut hosts =
                     route.route.iter().map(|to| index.domain().resolve_short_name(&to.host, &routes.key.namespace));
-                if hosts.any(|host| host == cluster.host) {
+                if hosts.any(|host| host == *backend) {
                     self.add_timeouts(&route.timeouts);
                 }
             }

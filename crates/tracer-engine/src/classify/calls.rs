@@ -8,7 +8,7 @@ use crate::evidence::{Evidence, EvidenceList, arrival_port};
 use crate::flow::{FirstBytes, FlowView, LegSocket, PROXY_ID, SocketRole, is_nodes_own_client};
 use crate::socket::{Payload, Socket};
 use smallvec::SmallVec;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use tracer_istio::mesh::authorization;
 use tracer_istio::mesh::enrolment::is_labelled;
 use tracer_istio::mesh::facts::{AmbientCapture, Attribute, Enrolment, Pod, VirtualService};
@@ -109,6 +109,8 @@ pub(super) fn from_destination(index: &Index, flow: &FlowView<'_>, evidence: &Ev
         _ => first_payload(flow, evidence),
     };
     let cluster = chosen_cluster(flow.root.first_from_client());
+    let is_probe = cluster.is_some_and(|cluster| may_be_probe(index, &sends, cluster.host, pod_ip));
+    let sends = if is_probe { ClientBytes::Unknown } else { sends };
     let arrived = ArrivedConnection { ip: pod_ip, port, cluster, at: as_of };
     // If the request's Host header is unknown, the simulation tries a limited number of values. The host name of the
     // chosen cluster may not be among them, so add a call with that name as its Host header.
@@ -155,6 +157,13 @@ pub(super) fn from_destination(index: &Index, flow: &FlowView<'_>, evidence: &Ev
         }
     }
     calls
+}
+
+/// Returns whether a forwarded request has the pod's address as its Host, although the client's proxy chose a Service with
+/// a cluster IP. The sidecar's agent sends the kubelet's probes like that, from the same address as Envoy.
+fn may_be_probe(index: &Index, sends: &ClientBytes, service: &str, pod_ip: IpAddr) -> bool {
+    let address = sends.host().and_then(|host| host.parse::<SocketAddr>().ok());
+    address.is_some_and(|own| own.ip() == pod_ip) && index.services_named(service).iter().all(|own| !own.is_headless())
 }
 
 /// istio-cni removes the redirection after the label, and the annotation last.

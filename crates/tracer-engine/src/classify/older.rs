@@ -3,7 +3,8 @@
 //! Its failed requests have records of their own. So its verdict names the route, and never stands for a success.
 
 use super::candidates::{CandidateOutcome, Candidates, Deviation};
-use crate::flow::FlowView;
+use super::traffic::is_called_by_agent;
+use crate::flow::{FlowView, LegSocket};
 use crate::record::{EvidenceKind, EvidenceLine, LegKind};
 use crate::socket::Protocol;
 use smallvec::SmallVec;
@@ -31,6 +32,16 @@ pub(super) fn is_older(flow: &FlowView<'_>) -> bool {
 
 pub(super) fn find_protocol(flow: &FlowView<'_>) -> Option<Protocol> {
     flow.primary_socket()?.history?.protocol
+}
+
+pub(crate) fn is_older_tls(flow: &FlowView<'_>) -> bool {
+    is_older(flow) && find_protocol(flow) == Some(Protocol::Tls)
+}
+
+/// Returns whether Envoy can have chosen this socket's destination. It resolves a cluster IP to an endpoint.
+pub(super) fn may_be_upstream(index: &Index, client: &LegSocket) -> bool {
+    let to = client.socket.remote;
+    !is_called_by_agent(to) && !matches!(index.address_owner(to.ip, client.started_at), AddressOwner::Service(_))
 }
 
 /// Returns the first bytes that a later segment implies.

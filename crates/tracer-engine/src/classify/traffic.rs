@@ -4,6 +4,7 @@ use crate::flow::{FlowView, SocketRole};
 use crate::record::{Attribution, DataplaneMode, Party, Traffic};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
+use tracer_istio::net::Endpoint;
 use tracer_istio::verdict::{Reason, Verdict};
 
 /// The port of a sidecar's health checks.
@@ -24,6 +25,11 @@ const TRACER: &str = "mesh-tracer";
 const TRACER_PORT: u16 = 9464;
 /// A client that closes within this time without any payload has only checked the port.
 const PORT_CHECK: Duration = Duration::from_secs(2);
+
+/// Returns whether a proxy's agent calls this address on its own.
+pub(super) fn is_called_by_agent(to: Endpoint) -> bool {
+    ISTIOD_PORTS.contains(&to.port) || to.ip.to_canonical() == CLOUD_METADATA
+}
 
 /// Returns the purpose of a flow with sockets on this node.
 pub(super) fn traffic_of_flow(flow: &FlowView<'_>, verdict: &Verdict, client: &Party, server: &Party) -> Traffic {
@@ -81,7 +87,9 @@ fn is_istiod(server: &Party) -> bool {
 
 /// A call to another port of the tracer's pod is meant for an earlier owner of the address.
 fn is_tracer_port(server: &Party) -> bool {
-    server.port == TRACER_PORT && is_tracer(server)
+    // A new daemon does not know the pod that it has replaced, which Prometheus scrapes for a few more seconds.
+    let has_no_owner = matches!(server.identity, Attribution::Unknown(_) | Attribution::External);
+    server.port == TRACER_PORT && (is_tracer(server) || has_no_owner && server.service.is_none())
 }
 
 fn is_tracer(party: &Party) -> bool {

@@ -151,7 +151,7 @@ fn suspect(case: &Case<'_>, rows: &[&LocalReply], by: Component) -> Finding {
 }
 
 /// Names the route with the fault. At a gateway, the record's path names it.
-fn add_fault(case: &Case<'_>, finding: Finding) -> Finding {
+pub(super) fn add_fault(case: &Case<'_>, finding: Finding) -> Finding {
     let is_fault = |outcome: &Outcome| outcome.causes.contains(&Cause::FaultInjected);
     let is_simulated = case.outcomes.iter().any(is_fault);
     let sentence = match &case.call {

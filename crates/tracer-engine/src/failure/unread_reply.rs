@@ -5,13 +5,13 @@ use super::clues::{ATTEMPTS, ClueKind};
 use super::configuration::by_configuration;
 use super::finding::Finding;
 use super::{PATIENCE, answers, connects, local_reply};
-use crate::record::LegKind;
+use crate::record::{INEXACT_COUNT, LegKind};
 use crate::replies::Feature;
 use crate::socket::ReplyForm;
 use tracer_istio::gap::GapKind;
 use tracer_istio::proxy_headers::HiddenHeaders;
-use tracer_istio::verdict::Reason;
-use tracer_istio::walk::outcome::{ClientBytes, Component, HopTarget, Outcome};
+use tracer_istio::verdict::{Cause, Reason};
+use tracer_istio::walk::outcome::{Caveat, ClientBytes, Component, HopTarget, Outcome};
 use tracer_istio::walk::walk_mesh;
 
 /// Returns a gap unless the form is certain, or the facts or other sockets show why a proxy replies.
@@ -52,6 +52,20 @@ fn by_own_proxy(case: &Case<'_>) -> Option<Finding> {
             connects::by_handshake(case).or_else(|| connects::by_upstream(case)).filter(|_| has_no_way_left(case))
         })
         .or_else(|| answers::matching_timeout(case).map(|_| answers::route_timeout(case, by)))
+        .or_else(|| by_fault(case))
+}
+
+/// Explains the reply by a fault that aborts a share of the requests, whatever their headers are.
+fn by_fault(case: &Case<'_>) -> Option<Finding> {
+    let is_general_fault = |outcome: &Outcome| {
+        outcome.causes.contains(&Cause::FaultInjected)
+            && !outcome.caveats.iter().any(|caveat| matches!(caveat, Caveat::UnseenMatch { .. }))
+    };
+    case.outcomes.iter().any(is_general_fault).then(|| {
+        let by = Component::SourceProxy;
+        let finding = Finding { written_by: Some(by), ..Finding::new(Reason::AnsweredByRoute, by) };
+        local_reply::add_fault(case, finding.cause(Cause::FaultInjected)).say(INEXACT_COUNT.to_owned())
+    })
 }
 
 /// Returns whether no retry of the client's proxy can have reached an application.

@@ -45,6 +45,8 @@ pub(super) struct ProxyNetns {
     ///
     /// In the first seconds after the probes start, the user ID alone is enough (see `FlowLimits::proxies_known_from`).
     workers: SmallVec<[u32; 4]>,
+    /// Whether the proxy had outbound connections before the probes followed them. `workers` lacks their threads.
+    pub(super) is_older: bool,
     /// The proxy's cgroup, from the sockets that it accepted. `None` if it has accepted none.
     cgroup: Option<CgroupId>,
     /// The kernel's user ID of the sockets that the proxy accepted.
@@ -260,6 +262,7 @@ impl FlowTable {
     pub(super) fn add_proxy(&mut self, accepted: &Socket, pod_ip: IpAddr) {
         let netns = accepted.owner.netns;
         let proxy = self.proxies.entry(netns).or_default();
+        proxy.is_older &= proxy.cgroup.is_none_or(|cgroup| cgroup == accepted.owner.cgroup);
         (proxy.cgroup, proxy.uid) = (Some(accepted.owner.cgroup), accepted.owner.uid);
         if role::is_accepted_by_tproxy(accepted) {
             proxy.tproxy_cgroup = proxy.cgroup;
@@ -361,6 +364,18 @@ impl FlowTable {
             // forward, so the leg must come from an application.
             proxy.cgroup.is_some() && (begins_mesh_tls || proxy.workers.contains(&client.socket.owner.tid))
                 || proxy.open_destinations.contains_key(&client.socket.remote)
+        })
+    }
+
+    /// Returns whether this leg comes from the container of a proxy whose threads are not all known.
+    pub(super) fn is_of_older_proxy(&self, leg: &Leg) -> bool {
+        leg.client.as_ref().filter(|client| client.role == SocketRole::Proxy).is_some_and(|client| {
+            let owner = client.socket.owner;
+            role::is_readable(owner.cgroup)
+                && self
+                    .proxies
+                    .get(&owner.netns)
+                    .is_some_and(|proxy| proxy.is_older && proxy.cgroup == Some(owner.cgroup))
         })
     }
 

@@ -124,6 +124,8 @@ pub struct FlowView<'a> {
     pub dropped: SmallVec<[(&'a Leg, &'a ConnectionDrops); 1]>,
     /// Whether the proxy opened the root leg for itself, for example for its connection pool. Such a leg is not a flow.
     pub is_proxy_internal: bool,
+    /// Whether the root leg comes from the container of a sidecar that is older than the probes.
+    pub is_of_older_proxy: bool,
     /// Whether the root leg is ztunnel's connection to the application, for a client on another node.
     pub is_from_tunnel: bool,
     /// Whether the root leg is a new tunnel from another node that has not led to a connection to the application. A
@@ -345,6 +347,7 @@ impl<'a> FlowView<'a> {
             has_provisional_verdict: root.provisional.is_some(),
             dropped: SmallVec::new(),
             is_proxy_internal,
+            is_of_older_proxy: table.is_of_older_proxy(root),
             is_from_tunnel: table.is_from_other_node(root),
             is_unused_tunnel: table.is_unused_tunnel(root),
             tunnels: &table.tunnels,

@@ -140,7 +140,7 @@ pub(super) fn lookalike(
 }
 
 /// Returns whether the probes could read this cgroup's ID. If not, the ID is 0.
-fn is_readable(cgroup: CgroupId) -> bool {
+pub(super) fn is_readable(cgroup: CgroupId) -> bool {
     cgroup != CgroupId::default()
 }
 

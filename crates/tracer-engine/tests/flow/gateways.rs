@@ -6,12 +6,13 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 use tracer_engine::record::{Attribution, FlowRecord, Record, Traffic};
 use tracer_engine::socket::{
-    Answer, AnswerError, CgroupOwner, Direction, HttpResponse, Payload, ResponseBody, SocketChange, SocketEvent,
+    Answer, AnswerError, CgroupOwner, Direction, History, HttpResponse, Payload, Protocol, ResponseBody, SocketChange,
+    SocketEvent,
 };
 use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_istio::mesh::facts::{
     Fact, GatewayServer, HttpMatch, HttpRoute, IstioGateway, L4Route, Labels, MtlsMode, RouteDestination,
-    RouteTimeouts, StringMatch, Timestamp, VirtualService,
+    RouteTimeouts, ServerTls, ServerTlsMode, StringMatch, Timestamp, VirtualService,
 };
 use tracer_istio::net::{CgroupId, Ktime, NetNs};
 use tracer_istio::verdict::Reason;
@@ -242,6 +243,30 @@ fn a_stream_that_is_closed_unanswered_may_be_denied() {
         lab.wire.close(&conn, closer);
         let records = lab.records_of(&[GATEWAY]);
         assert_eq!(names(flows(&records)[0]), expected, "{records:#?}");
+    }
+}
+
+#[test]
+fn an_older_connection_is_unreadable_if_the_gateway_ends_its_tls() {
+    for (mode, hosts, unreadable, host) in [
+        (Some(ServerTlsMode::Simple), &["shop.example"][..], true, Some("shop.example")),
+        (Some(ServerTlsMode::Simple), &["shop.example", "api.example"], true, None),
+        (Some(ServerTlsMode::Simple), &["*.example"], true, None),
+        (Some(ServerTlsMode::IstioMutual), &["shop.example"], false, None),
+        (None, &["shop.example"], false, None),
+    ] {
+        let mut cluster = cluster_with_routes(if mode.is_some() { "HTTPS" } else { "HTTP" });
+        let [.., Fact::IstioGateway(gateway), _] = &mut cluster.facts[..] else { panic!() };
+        gateway.servers[0].hosts = hosts.iter().map(|name| (*name).into()).collect();
+        gateway.servers[0].tls = mode.map(|mode| ServerTls { mode, https_redirect: false, credentials: Vec::new() });
+        let mut lab = Lab::new(cluster);
+        let socket = open(&mut lab, outsider(1), &payloads::OTHER).server.unwrap();
+        let protocol = Some(if mode.is_some() { Protocol::Tls } else { Protocol::Http2 });
+        let history = History { client: Direction::Received, protocol, has_sent: true, has_received: true };
+        lab.wire.events = vec![SocketEvent { at: lab.wire.now, socket, change: SocketChange::Found(Some(history)) }];
+        let records = lab.records_of(&[GATEWAY]);
+        let visit = flows(&records)[0].gateway.as_deref().unwrap();
+        assert_eq!((visit.unreadable, visit.host.as_deref()), (unreadable, host), "{mode:?} {hosts:?}");
     }
 }
 

@@ -367,6 +367,11 @@ fn start_tracer_now(lab: &mut Lab) {
     lab.wire.events.iter_mut().for_each(|event| event.change = SocketChange::Found(None));
 }
 
+/// Leaves only threads and addresses to tell a proxy from an application. `requests/older.rs` has the cases with cgroups.
+fn hide_cgroups(lab: &mut Lab) {
+    lab.wire.events.iter_mut().for_each(|event| event.socket.owner.cgroup = tracer_istio::net::CgroupId::default());
+}
+
 fn has_proxy_uid_record(records: &[Record]) -> bool {
     flows(records).iter().any(|flow| flow.verdict.causes.contains(&Cause::ProxyUid))
 }
@@ -381,6 +386,7 @@ fn ignores_a_connection_of_the_proxy_for_a_flow_older_than_the_tracer() {
         let mut up = lab.connect_upstream(FROM, to, "search/old-0");
         lab.wire.send(&mut up, Sender::Client, &payloads::http("10.244.1.30"));
         lab.wire.send(&mut up, Sender::Server, &payloads::app_response(200));
+        hide_cgroups(&mut lab);
         assert_eq!(has_proxy_uid_record(&lab.records_of(&[FROM])), !is_for_older_flow, "to {to}");
     }
 }
@@ -410,6 +416,7 @@ fn ignores_late_connections_of_a_thread_that_was_busy_at_the_start() {
         forward(&mut lab, 0);
         lab.wire.advance(Duration::from_secs(10));
         forward(&mut lab, worker);
+        hide_cgroups(&mut lab);
         let records = run_attached_at(lab.wire.events[0].at, lab);
         assert_eq!(has_proxy_uid_record(&records), !is_of_proxy, "worker {worker}, has accepted: {has_accepted}");
     }

@@ -9,6 +9,7 @@
 //! | `virtual_host` | G4: the routes for a request |
 //! | `diagnosis` | the object and the field that explain a missing listener, filter chain or virtual host |
 //! | `backend` | the same for a missing cluster |
+//! | `open_tls` | the servers that can have accepted a TLS connection whose handshake was not seen |
 //! | `orphans` | the routes that attach nowhere, and the Gateways without a pod |
 
 pub(crate) mod attachment;
@@ -16,6 +17,7 @@ pub(crate) mod backend;
 pub(crate) mod certificate;
 pub(crate) mod diagnosis;
 pub(crate) mod listener;
+pub mod open_tls;
 pub mod orphans;
 pub(crate) mod server;
 pub(crate) mod virtual_host;

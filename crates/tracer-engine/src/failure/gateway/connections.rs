@@ -3,16 +3,17 @@
 
 use super::answers::OBSERVED;
 use super::{End, GatewayCall, Gateways, Progress, passage_of};
-use crate::classify::{Classification, client_bytes, find_gateway, to_accepting_pod};
+use crate::classify::{Classification, client_bytes, find_gateway, is_older_tls, to_accepting_pod};
 use crate::failure::case::SLACK;
 use crate::failure::cuts::has_expired;
 use crate::failure::sign::{Ending, failed_handshake};
-use crate::flow::{FlowView, Side, SocketClosed};
+use crate::flow::{FlowView, Side, SocketClosed, SocketRole};
 use crate::record::{Attribution, EvidenceKind, EvidenceLine, Failure, FlowRecord, GatewayVisit, LegKind, Reporter};
-use crate::socket::{Close, FinSender, HttpResponse, Payload, Protocol, Reset};
+use crate::socket::{ClientHello, Close, FinSender, HttpResponse, Payload, Protocol, Reset};
 use std::time::Duration;
 use tracer_istio::mesh::facts::{Kind, ServerTlsMode};
 use tracer_istio::mesh::gateway::ObjectField;
+use tracer_istio::mesh::gateway::open_tls::PossibleServers;
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::{Endpoint, Ktime, OUTSIDE_CLIENT};
 use tracer_istio::verdict::{Basis, CandidateReason, Cause, Causes, Class, Reason, Verdict};
@@ -55,14 +56,25 @@ pub(in crate::failure) fn judge_flow(
 ) {
     let (Some(pod), Some(socket)) = (result.gateway_pod.clone(), flow.primary_socket()) else { return };
     let (seen, at) = (Connection::of(flow), flow.root.started_at());
-    let sent = seen.sent.map_or(ClientBytes::Unknown, client_bytes);
+    let older = (seen.sent.is_none() && is_older_tls(flow)).then(|| match &flow.root.server {
+        Some(server) if server.role == SocketRole::Accepted => {
+            gateways.find_servers(index, &pod, server.socket.local, at)
+        }
+        _ => PossibleServers::UNKNOWN,
+    });
+    let sni = older.as_ref().filter(|own| own.may_end_tls).and_then(|own| own.sole_name.clone());
+    let implied = sni.map(|name| Payload::ClientHello(ClientHello { sni: Some(name), ..ClientHello::default() }));
+    let first = seen.sent.or(implied.as_ref());
+    let sent = first.map_or(ClientBytes::Unknown, client_bytes);
     let call = match result.reporter {
+        Reporter::Source if implied.is_some() => result.only_call().map(|call| Call { sends: sent, ..call.clone() }),
         Reporter::Source => result.only_call().cloned(),
         Reporter::Destination => Some(to_accepting_pod(index, &socket.socket, at, socket.socket.local.port, sent)),
     };
     let Some(call) = call else { return };
-    let gateway = gateways.follow(index, &pod, call, seen.sent, at);
-    let unreadable = seen.is_unreadable(gateway.outcomes()) && flow.root.established_at().is_some();
+    let gateway = gateways.follow(index, &pod, call, first, at);
+    let unreadable = older.is_some_and(|own| own.may_end_tls)
+        || seen.is_unreadable(gateway.outcomes()) && flow.root.established_at().is_some();
     let is_open = result.verdict.class != Class::Rejected && !pod.is_terminating();
     let is_balanced = flow.root.server.is_none() && index.find_balanced_gateway(socket.socket.remote).is_some();
     let is_doubtful = is_balanced || flow.is_captured() && !flow.is_complete();

@@ -11,8 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tracer_istio::limits;
 use tracer_istio::mesh::facts::{Delta, Fact, Kind, ObjectKey, Pod};
+use tracer_istio::mesh::gateway::open_tls::PossibleServers;
 use tracer_istio::mesh::index::Index;
-use tracer_istio::net::{Ktime, Name, OUTSIDE_CLIENT};
+use tracer_istio::net::{Endpoint, Ktime, Name, OUTSIDE_CLIENT};
 use tracer_istio::walk::explain_mesh;
 use tracer_istio::walk::outcome::{Call, CallSource, ClientBytes, Outcome};
 
@@ -41,6 +42,8 @@ pub(in crate::failure) struct Gateways {
     cache: RefCell<Cache>,
     /// A generation of the facts, and the timeouts of the gateways' routes in it.
     timeouts: Option<(u64, Vec<Duration>)>,
+    /// A generation of the facts, and the servers of each listening address in it.
+    servers: RefCell<(u64, HashMap<Endpoint, PossibleServers>)>,
 }
 
 #[derive(Debug, Default)]
@@ -82,6 +85,15 @@ impl Gateways {
     pub(in crate::failure) fn timeouts(&mut self, index: &Index) -> &[Duration] {
         self.timeouts.take_if(|(generation, _)| *generation != index.generation());
         &self.timeouts.get_or_insert_with(|| (index.generation(), limits::gateway_timeouts(index))).1
+    }
+
+    /// Returns the servers of the gateway `pod` at this address.
+    pub(super) fn find_servers(&self, index: &Index, pod: &Pod, address: Endpoint, at: Ktime) -> PossibleServers {
+        let (generation, known) = &mut *self.servers.borrow_mut();
+        if std::mem::replace(generation, index.generation()) != index.generation() {
+            known.clear();
+        }
+        known.entry(address).or_insert_with(|| PossibleServers::find(index, pod, address, at)).clone()
     }
 
     /// Follows a call that has reached the gateway `pod`. `first` is what the client sent first.

@@ -10,7 +10,7 @@ use tracer_engine::socket::{
     WaitStage,
 };
 use tracer_istio::gap::GapKind;
-use tracer_istio::mesh::facts::{Attribute, AttributeMatch, AuthorizationRule, Delta, Fact, Kind};
+use tracer_istio::mesh::facts::{Attribute, AttributeMatch, AuthorizationRule, Delta, Fact, FaultAbort, Kind};
 use tracer_istio::verdict::{Reason, Symptom};
 
 #[test]
@@ -135,6 +135,24 @@ fn a_forwarded_form_needs_a_second_envoy_that_adds_its_time() {
         let app = if has_sidecar { scene.kept_alive_call().0 } else { call_plain_server(&mut scene) };
         reply(&mut scene, &app, ReplyForm::Forwarded);
         assert_eq!(is_gap(&scene.only_failure(&[CLIENT])), hides || !has_sidecar);
+    }
+}
+
+#[test]
+fn only_a_fault_for_all_requests_explains_an_unread_reply() {
+    for is_for_one_path in [false, true] {
+        let abort = FaultAbort { status: 429, per_million: 500_000 };
+        let Fact::VirtualService(mut routes) = super::replies::routes(None, Some(abort)) else { panic!() };
+        routes.http[0].matches.retain(|_| is_for_one_path);
+        let mut scene = Scene::new();
+        scene.lab.cluster.facts.push(Fact::VirtualService(routes));
+        let (app, _) = scene.kept_alive_call();
+        reply(&mut scene, &app, ReplyForm::Own);
+        let record = scene.only_failure(&[CLIENT]);
+        assert_eq!(
+            (is_gap(&record), record.verdict.reason == Some(Reason::AnsweredByRoute)),
+            (is_for_one_path, !is_for_one_path)
+        );
     }
 }
 

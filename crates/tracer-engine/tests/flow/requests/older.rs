@@ -5,9 +5,10 @@ use crate::lab::{Cluster, Lab, endpoint, flows};
 use crate::wire::{Connection, payloads};
 use tracer_engine::record::{EvidenceKind, FlowRecord};
 use tracer_engine::socket::{
-    Answer, AnswerError, Direction, History, Payload, Protocol, ResponseBody, Socket, SocketChange,
+    Answer, AnswerError, ConnectError, Direction, History, Payload, Protocol, ResponseBody, Socket, SocketChange,
 };
 use tracer_istio::mesh::facts::MtlsMode;
+use tracer_istio::net::CgroupId;
 use tracer_istio::verdict::{Basis, Class, Reason, Security};
 
 const USED: History = History { client: Direction::Sent, protocol: None, has_sent: true, has_received: true };
@@ -106,4 +107,28 @@ fn a_denied_channel_keeps_the_mutual_tls_of_its_service() {
     scene.answer(&channel, &payloads::destination_proxy_response(403, ResponseBody::AccessDenied), false);
     let verdict = scene.only_failure(&[CLIENT]).verdict;
     assert_eq!((verdict.reason, verdict.security), (Some(Reason::AuthorizationDenied), Security::MutualTls));
+}
+
+#[test]
+fn a_connect_of_an_older_sidecar_to_an_endpoint_is_no_flow() {
+    for (to, is_same_container, is_flow) in [
+        ("10.244.1.20:8080", true, false),
+        ("203.0.113.9:80", true, false),
+        ("10.244.1.20:8080", false, true),
+        ("10.96.0.5:50051", true, true),
+        ("203.0.113.9:15012", true, true),
+    ] {
+        let (mut scene, _) = find(MtlsMode::Strict, CLIENT, VIP, USED);
+        let captured = scene.lab.connect_captured(CLIENT, VIP).server.unwrap();
+        scene.lab.wire.events.truncate(1);
+        scene.emit(captured, SocketChange::Found(Some(History { client: Direction::Received, ..USED })));
+        scene.lab.wire.advance(60 * SECOND);
+        let mut attempt = scene.lab.wire.connect(scene.lab.proxy_process(CLIENT, 1), endpoint(to));
+        if !is_same_container {
+            attempt.client.owner.cgroup = CgroupId(9999);
+        }
+        scene.lab.wire.fail(&attempt, ConnectError::Refused);
+        let records = scene.records(&[CLIENT]);
+        assert_eq!(flows(&records).len(), 1 + usize::from(is_flow), "{to}: {records:#?}");
+    }
 }

@@ -1,11 +1,12 @@
 //! Error answers to a client whose socket is not traced, such as the kubelet's while the daemon starts.
 
-use super::{PLAIN, PLAIN_SERVER, Scene};
+use super::{CLIENT, PLAIN, PLAIN_SERVER, SERVER, Scene};
 use crate::lab::{endpoint, flows, ip, key};
 use crate::wire::{Process, Sender, payloads};
 use tracer_engine::record::Traffic;
-use tracer_engine::socket::{Answer, AnswerError, Direction, Millis, Payload, SocketChange};
+use tracer_engine::socket::{Answer, AnswerError, ConnectError, Direction, Millis, Payload, SocketChange};
 use tracer_istio::mesh::facts::{Fact, Workload};
+use tracer_istio::verdict::Class;
 
 const NODE: &str = "192.0.2.1";
 
@@ -56,4 +57,27 @@ fn a_call_to_a_stale_address_that_the_tracer_has_taken_fails() {
     for client in [NODE, "10.244.1.30"] {
         assert_eq!(find_purposes(client, "mesh-tracer", 5432), (Traffic::App, Some(Traffic::App)));
     }
+}
+
+#[test]
+fn a_call_to_the_port_of_a_replaced_tracer_is_a_scrape() {
+    for (to, traffic) in [("10.244.1.99:9464", Traffic::Scrape), ("10.244.1.99:5432", Traffic::App)] {
+        let mut scene = Scene::new();
+        let attempt = scene.lab.connect(PLAIN, to);
+        scene.lab.wire.fail(&attempt, ConnectError::Refused);
+        assert_eq!(flows(&scene.records(&[PLAIN]))[0].traffic, traffic);
+    }
+}
+
+#[test]
+fn a_probe_through_the_agent_leaves_a_new_connection_its_class() {
+    let mut scene = Scene::new();
+    let mut upstream = scene.lab.connect_upstream(CLIENT, "10.244.1.20:8080", SERVER);
+    scene.lab.wire.send(&mut upstream, Sender::Client, &payloads::mesh_tls("web.shop.svc.cluster.local", 80));
+    scene.lab.wire.send(&mut upstream, Sender::Server, &payloads::SERVER_HELLO);
+    let mut probe = scene.lab.connect_local(SERVER, 8080);
+    scene.lab.wire.send(&mut probe, Sender::Client, &payloads::http("10.244.1.20:8080"));
+    scene.lab.wire.send(&mut probe, Sender::Server, &payloads::direct_response(200));
+    let records = scene.records(&[SERVER]);
+    assert_eq!(flows(&records)[0].verdict.class, Class::MeshRouted, "{records:#?}");
 }

@@ -36,7 +36,7 @@ fn plugin() -> Fact {
 }
 
 /// Returns routes for `shop/web` that treat the path `/own` in a way of their own.
-fn routes(response: Option<u16>, abort: Option<FaultAbort>) -> Fact {
+pub(super) fn routes(response: Option<u16>, abort: Option<FaultAbort>) -> Fact {
     let to_web = vec![RouteDestination { host: "web".into(), port: None, subset: None, weight: 0 }];
     let (name, timeouts) = ("".into(), RouteTimeouts::default());
     let usual = HttpRoute {
