@@ -3,6 +3,7 @@
 # Pools of HTTP, gRPC and TCP connections, long polls, idle streams, one cancelled request and ordinary look-ups, while
 # the server is replaced gracefully again and again.
 - name: healthy-rollouts
+  has_old_status: true
   server:
     args: [serve, -drain]
     readinessProbe: &readiness {httpGet: {path: /, port: 7480}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 2}
@@ -32,7 +33,12 @@
   - start rpc -limit=90s 2x/Get 50s 2x/Get
   - start talk -limit=90s 2xquery 50s 2xquery
   - start call -timeout=70s 1x/ 1x/?sleep=50s
-  - start rpc -timeout=70s 1x/Get 1x/Watch?count=2&gap=50s
+  - start rpc -timeout=70s 2x/Get 1x/Watch?count=2&gap=50s
+
+# A gRPC stream ends well. Late daemons see no unary call on its channel, which would show the status of a success.
+- name: healthy-stream
+  has_old_status: true
+  steps: [rpc 1x/Get 1x/Watch?count=2&gap=1s]
 
 # The server's process stops (SIGSTOP). Its kernel and sidecar still accept requests, and the client gives up after 8 s.
 # The first process of a PID namespace cannot stop itself, so the server shares the pod's.
@@ -495,6 +501,7 @@
 
 # The same for a channel of gRPC's library, with a status of gRPC.
 - name: fault-abort-grpc
+  has_old_status: true
   objects:
   - kind: VirtualService
     spec:

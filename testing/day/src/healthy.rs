@@ -70,8 +70,10 @@ impl RunningShop<'_> {
         let upgraded = day.start_daemons()?;
         // The alerts of the older program are not under test.
         day.roll_out(MONITORING, PROMETHEUS)?;
+        // The series of the older connections expire before the end.
+        wait_seconds(2 * SURVEY_SECONDS);
+        self.survey(tally, "soak-upgraded", upgraded)?;
         self.keep_rolling_out(tally, minutes * 60);
-        wait_until(upgraded, SURVEY_SECONDS);
         self.survey(tally, "soak", upgraded)?;
         self.check_alerts(tally, "soak", upgraded);
         tally.run_item("soak: the clients, with the upgrade", || self.check_clients("soak", self.start));

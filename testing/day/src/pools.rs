@@ -11,7 +11,7 @@ use tracer_failure_tests::cluster::{poll, wait_seconds};
 use tracer_harness::tally::Tally;
 use tracer_system::clock;
 
-use crate::day::{Day, count_seconds, wait_until};
+use crate::day::{Day, QUESTION_FILE, count_seconds, wait_until};
 use crate::objects::{Namespace, POOLS, create_object};
 
 const FOLDER: &str = "pools";
@@ -48,9 +48,12 @@ impl OldPools {
             });
         }
         wait_seconds(VERDICT_SECONDS);
+        let (mut subjects, mut counts) = (Vec::new(), Vec::new());
         for client in self.0.keys() {
             tally.run_item(&format!("pools: {client} has its count and reason"), || {
                 let failed = day.read_log(FOLDER, POOLS, client, since)?.failures().len();
+                subjects.push(day.name_workload(POOLS, client));
+                counts.push(failed);
                 let answer = day.ask_with_text(FOLDER, &day.name_workload(POOLS, client), since)?;
                 let is_named = answer.troubles.iter().all(|problem| problem.has_reason("authorization-denied"));
                 let summary = format!("{failed} calls failed; why: {answer}");
@@ -58,6 +61,12 @@ impl OldPools {
                 Ok(summary)
             });
         }
+        day.mark_tapes(FOLDER, &[POOLS]);
+        day.save(
+            FOLDER,
+            QUESTION_FILE,
+            &json!({ "subjects": subjects, "since": since, "failed": counts }).to_string(),
+        )?;
         day.save_records(FOLDER, since)
     }
 }

@@ -34,6 +34,11 @@ pub fn grade(scenario: &Scenario, log: &ClientLog, ask: impl Fn(&str) -> Result<
 fn check_silence(scenario: &Scenario, answer: &Value, problems: &[Value]) -> Result<()> {
     ensure!(problems.is_empty(), "false alarm");
     ensure!(answer["application_flows"] != 0, "no flow");
+    if scenario.has_unread_status() {
+        let gaps: Vec<_> = answer["gaps"].as_array().into_iter().flatten().map(|gap| &gap["code"]).collect();
+        ensure!(gaps == ["grpc-status"], "the gaps are {gaps:?}");
+        return Ok(());
+    }
     // A gateway that ends TLS is always a gap.
     let is_clear = answer["conclusion"] == "clear" || scenario.gateway.is_some();
     ensure!(is_clear, "not `no problems`: {}", answer["gaps"]);
@@ -74,8 +79,14 @@ fn check_completeness(scenario: &Scenario, expected: &str, log: &ClientLog, prob
     let count = count_failed(problems);
     ensure!(count == log.failed || scenario.succeeds, "{count} requests failed, but the client counted {}", log.failed);
     let statuses = statuses_of(problems);
-    let is_readable = problem["gateway"]["unreadable"] != true && !scenario.uses_gateway_tls();
+    let is_readable =
+        problem["gateway"]["unreadable"] != true && !scenario.uses_gateway_tls() && !scenario.has_unread_status();
     ensure!(!is_readable || statuses == log.statuses, "the statuses are {statuses:?}, not {:?}", log.statuses);
+    let admits_doubt = problem["explanation"].to_string().contains("The count can include");
+    ensure!(
+        !scenario.has_unread_status() || statuses == log.statuses || admits_doubt,
+        "an inferred count is stated as exact"
+    );
     let writer = problem["written_by"].as_str().unwrap_or("nobody");
     let writers = scenario.written_by.as_deref().unwrap_or("nobody");
     ensure!(writers.split('|').any(|own| own == writer), "{writer} wrote the answer, but it was {writers}");

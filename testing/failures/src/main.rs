@@ -33,7 +33,7 @@ struct Options {
     #[arg(long)]
     same_node: bool,
     /// Restart the daemons when the clients have connected, once for each batch of --lanes scenarios
-    #[arg(long, conflicts_with_all = ["ambient", "keep_daemons", "keep_tapes"])]
+    #[arg(long, conflicts_with_all = ["ambient", "keep_daemons"])]
     late_daemons: bool,
     /// Run the scenario `healthy-rollouts` for this many seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
@@ -75,6 +75,9 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
     }
     for scenario in scenarios.extract_if(.., |own| options.late_daemons && own.no_old_connection.is_some()) {
         println!("not applicable {}: {}", scenario.name, scenario.no_old_connection.unwrap_or_default());
+    }
+    for scenario in &mut scenarios {
+        scenario.is_late = options.late_daemons;
     }
     ensure!(!scenarios.is_empty(), "none of these scenarios can run");
     let has_tapes = options.tapes || options.keep_tapes;
@@ -122,7 +125,13 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
             tapes::cut_tapes(&cluster, &parts)?;
             if options.keep_tapes {
                 let placement = if cluster.client_node == cluster.server_node { "one-node" } else { "two-nodes" };
-                let mode = if options.ambient { "ambient-" } else { "" };
+                let mode = if options.ambient {
+                    "ambient-"
+                } else if options.late_daemons {
+                    "late-"
+                } else {
+                    ""
+                };
                 let folder = format!("testing/data/failures/{mode}{placement}");
                 tapes::keep_tapes(&cluster, &parts, &folder, CLIENT_OUTPUT)?;
             }

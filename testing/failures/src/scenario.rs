@@ -20,6 +20,11 @@ pub struct Scenario {
     pub alone: bool,
     /// The reason why the failure cannot meet a connection that is older than the daemons.
     pub no_old_connection: Option<String>,
+    /// Whether late daemons can miss the only text of the gRPC status.
+    has_old_status: bool,
+    /// Whether the daemons start after the connections.
+    #[serde(skip)]
+    pub is_late: bool,
     /// Whether all requests of the client succeed, although `why` must name a problem.
     pub succeeds: bool,
     /// The subjects for which `why` must name the expected reason, if they are not the client.
@@ -99,6 +104,10 @@ impl Scenario {
         let is_client = |step: &String| matches!(step.split(' ').next(), Some("start" | "call" | "talk" | "rpc"));
         let first = self.steps.iter().position(is_client)?;
         Some(first..first + self.steps[first..].iter().take_while(|step| step.starts_with("start ")).count().max(1))
+    }
+
+    pub fn has_unread_status(&self) -> bool {
+        self.is_late && self.has_old_status
     }
 
     pub fn has_fix(&self) -> bool {

@@ -191,8 +191,7 @@ impl<'o> Observer<'o> {
             return;
         }
         self.unmet.get_or_insert_with(|| self.subject.clone()).remove_met(&record);
-        let is_asked_traffic = self.options.all || record.traffic == "app";
-        self.doubts.settle_calls(&record, is_asked_traffic);
+        self.doubts.settle_calls(&record);
         self.doubts.has_hidden_problem |=
             record.reporter == "source" && record.has_problem() && !self.options.filters.accept(&record);
         self.has_flow_losses |= record.events_lost > 0;
@@ -200,7 +199,7 @@ impl<'o> Observer<'o> {
         if self.gaps.add(&record) && !self.options.all || !self.options.filters.accept(&record) {
             return;
         }
-        if !is_asked_traffic {
+        if !self.options.all && record.traffic != "app" {
             self.counts.hidden = self.counts.hidden.saturating_add(record.flow_count());
             return;
         }

@@ -42,6 +42,7 @@ use std::io::Write;
 use tracer_api::{
     Code, Conclusion, Coverage, FixReport, GuardStatus, PodPlaces, Problem, ProblemState, VERSION, WhyAnswer,
 };
+use tracer_engine::record::INEXACT_COUNT;
 use tracer_istio::verdict::Cause;
 use tracer_istio::verdict::Class;
 use tracer_program::exit::{CommandError, keep_result};
@@ -221,7 +222,8 @@ async fn find_answer(
         let wider = search::read_subject(searched, &mut subject, TimeRange { since: before.since, ..range }).await?;
         answer.subject = subject.full_name(wider.flows.matches()).unwrap_or(answer.subject);
         let question = TimeQuestion { range: TimeRange { since: before.since, ..range }, ..question };
-        let watch = gaps::watch_clients(&wider, &subject, source, question, now);
+        let watch =
+            tries::ClientWatch { asked_since: since, ..gaps::watch_clients(&wider, &subject, source, question, now) };
         answer.earlier =
             wider.flows.find_problems(&watch, &options.guard, |standing| options.is_listed(standing)).problems;
         answer.earlier.retain(|problem| {
@@ -294,7 +296,8 @@ async fn add_fixes(
         (problem.fix, problem.limits, problem.patch_unknown) = (fix, limits, unknown);
         state::judge_by_simulation(problem);
         if let Some(explanation) = advice.explanation {
-            problem.explanation = explanation;
+            let is_inexact = problem.explanation.contains(INEXACT_COUNT);
+            problem.explanation = if is_inexact { format!("{explanation} {INEXACT_COUNT}") } else { explanation };
         }
         if let Some(remedy) = advice.remedy {
             problem.remedy = remedy;

@@ -16,14 +16,17 @@ const MAX_CALLS: usize = 200_000;
 /// The connections of one sidecar to one server.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct ProxyPool {
-    client: IpAddr,
+    client: Caller,
     server_names: BTreeSet<String>,
 }
+
+/// A client's address, and whether the traffic is an application's. A scrape shows nothing about the other calls.
+type Caller = (IpAddr, bool);
 
 /// The workloads and Services that each client has called, as its own node reports them.
 #[derive(Debug, Default)]
 pub(crate) struct ClientCalls {
-    servers: HashMap<IpAddr, BTreeSet<String>>,
+    servers: HashMap<Caller, BTreeSet<String>>,
     len: usize,
 }
 
@@ -33,7 +36,7 @@ impl ProxyPool {
         let has_failure = record.symptom.is_some() || record.failure.is_some() || record.is_failure();
         let is_open = record.class == "undetermined" && !has_failure;
         (is_open && record.reporter != "source" && record.client.mesh == "sidecar")
-            .then(|| Self { client: record.client.ip, server_names: list_server_names(record) })
+            .then(|| Self { client: find_caller(record), server_names: list_server_names(record) })
     }
 }
 
@@ -44,7 +47,7 @@ impl ClientCalls {
             return;
         }
         for name in RecordNames::from(record).called_names().into_iter().flatten().flatten() {
-            self.len += usize::from(self.servers.entry(record.client.ip).or_default().insert(name));
+            self.len += usize::from(self.servers.entry(find_caller(record)).or_default().insert(name));
         }
     }
 
@@ -53,6 +56,10 @@ impl ClientCalls {
     pub(crate) fn has_judged(&self, pool: &ProxyPool, is_watched: bool) -> bool {
         is_watched || self.servers.get(&pool.client).is_some_and(|called| !called.is_disjoint(&pool.server_names))
     }
+}
+
+fn find_caller(record: &Record) -> Caller {
+    (record.client.ip, record.traffic == "app")
 }
 
 /// Returns the server's address, and its workload and Service as `namespace/name`.

@@ -108,17 +108,15 @@ fn no_output_and_no_memory_has_a_secret() {
         sender.send(request).unwrap();
         Some(http_server::response("200 OK", "", b""))
     });
-    let (pods, daemon) = TestPods::with_daemon(&[
-        "--tape",
-        "tape",
-        "--otlp-endpoint",
-        &format!("http://{collector}"),
-        "--otlp-full",
-        "all",
-    ]);
+    let (pods, endpoint, exchanges) = (TestPods::new(), format!("http://{collector}"), list_exchanges());
+    // An older connection is past its preface and its SETTINGS.
+    let [request, answer] = exchanges.last().unwrap();
+    let older = [exchanges[1].clone(), [request[33..].to_vec(), answer[9..].to_vec()]].map(|own| (own, pods.open()));
+    let args = ["--tape", "tape", "--otlp-endpoint", &endpoint, "--otlp-full", "all"];
+    let daemon = pods.daemon().args(&args).start().unwrap();
     let mut outputs = Vec::new();
-    for [request, answer] in list_exchanges() {
-        let (port, mut client, mut server) = pods.open_silent();
+    let newer = exchanges.into_iter().map(|own| (own, pods.open_silent()));
+    for ([request, answer], (port, mut client, mut server)) in newer.chain(older) {
         client.write_all(&request).unwrap();
         server.read_exact(&mut vec![0; request.len()]).unwrap();
         server.write_all(&answer).unwrap();

@@ -33,11 +33,9 @@ impl FlowDoubts {
         self.open.settle(record);
     }
 
-    /// Takes a record of the question's subject and time range. Only the traffic that was asked for settles a pool.
-    pub(super) fn settle_calls(&mut self, record: &Record, is_asked_traffic: bool) {
-        if is_asked_traffic {
-            self.calls.add(record);
-        }
+    /// Takes a record of the question's subject and time range.
+    pub(super) fn settle_calls(&mut self, record: &Record) {
+        self.calls.add(record);
         if self.connects.is_empty()
             || record.is_failure()
             || !matches!(&*record.outcome, "established" | "closed" | "reset")

@@ -37,9 +37,7 @@ struct FindingOrigin {
 impl FeedFindings {
     /// Adds a record of the time range. `standing` is present if it may have a problem.
     pub(super) fn add(&mut self, record: &Record, standing: Option<RecordStanding>) {
-        if record.traffic == "app" {
-            self.calls.add(record);
-        }
+        self.calls.add(record);
         if record.traffic != "app" || !matches!(standing, Some(RecordStanding::Failed | RecordStanding::Unproven)) {
             return;
         }

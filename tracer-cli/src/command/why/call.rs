@@ -74,7 +74,7 @@ pub(super) fn shows_success(basis: &str, bytes_received: u64, gateway: Option<&G
 /// The place of a flow among those of its daemon, in the order in which they began.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FlowOrder {
-    daemon: u32,
+    pub(super) daemon: u32,
     serial: u64,
 }
 

@@ -194,6 +194,11 @@ impl SearchResult {
             self.flows.gateways.add_unnamed_failure(gateway);
             return RecordRole::Uncounted;
         }
+        if let Some(gateway) =
+            names.gateway.filter(|own| own.other_hosts && own.unreadable && record.seen_from == "middle")
+        {
+            self.flows.gateways.add_older_tls(gateway);
+        }
         // A server's address may just be unused, unless a sidecar accepted the call.
         let lacks_pod = names.client.lacks_pod() || names.server.lacks_pod() && has_leg("inbound");
         if lacks_pod && subject.needs_pod_names() && record.traffic == "app" && may_be_rejected(record) {
@@ -448,7 +453,7 @@ impl SubjectFlows {
             self.flows.get(&hash(id)).and_then(|flow| flow.problem).is_some_and(|report| report.series == series)
         };
         let mut reports = self.reconciled_reports();
-        judge_strays(&self.table.series, &mut reports, |own| {
+        judge_strays(&self.table.series, watch, &mut reports, |own| {
             let is_own_host = own.key.host.as_ref().is_some_and(|host| watch.subject.is_host(host));
             is_own_host && !self.has_served_host || watch.subject.is_address(own.client_ip)
         });

@@ -67,6 +67,7 @@ pub(super) fn watch_clients<'s>(
         complete_since: find_complete_since(&result.state, &result.gaps, source, &question)
             .filter(|_| result.flow_losses == 0),
         has_all_nodes: result.state.has_all_nodes(result.tape_nodes),
+        asked_since: question.range.since,
         now,
     }
 }

@@ -25,6 +25,10 @@ pub(super) struct SeenGateways {
     unreadable: UnreadableGateways,
     /// The gateways with failures that may be the subject's, although their records do not name it.
     with_unnamed_failures: BTreeSet<String>,
+    /// The gateways with a TLS connection whose server name was not seen.
+    with_older_tls: BTreeSet<String>,
+    /// Whether a record has the subject as its host.
+    has_host: bool,
     /// The legs behind the subject's host that stand in for the answers that cannot be read.
     pub(super) legs: BTreeSet<BackendLeg>,
 }
@@ -35,6 +39,7 @@ impl SeenGateways {
         let Some(visit) = names.gateway else { return };
         insert_bounded(&mut self.own, || visit.full_name());
         self.unreadable.add(Some(visit));
+        self.has_host |= subject.is_host_of(names);
         for backend in visit.backends.iter().filter(|_| visit.unreadable && subject.is_host_of(names)) {
             insert_bounded(&mut self.legs, || BackendLeg { gateway: visit.full_name(), backend: backend.clone() });
         }
@@ -45,11 +50,24 @@ impl SeenGateways {
         insert_bounded(&mut self.with_unnamed_failures, || visit.full_name());
     }
 
+    pub(super) fn add_older_tls(&mut self, visit: &GatewayVisit) {
+        insert_bounded(&mut self.with_older_tls, || visit.full_name());
+    }
+
     /// Returns the gaps of an answer. `may_be_unseen_host` is set if the subject can be a host, and has no record.
     pub(super) fn find_gaps(&self, may_be_unseen_host: bool) -> impl Iterator<Item = Gap> {
         let unnamed = self.with_unnamed_failures.iter().find(|name| may_be_unseen_host || self.own.contains(*name));
-        let unnamed = unnamed.map(|gateway| {
-            let says = format!("calls failed at the gateway {gateway} whose records do not show each host");
+        let unnamed = unnamed
+            .map(|name| (name, format!("calls failed at the gateway {name} whose records do not show each host")));
+        let older =
+            self.with_older_tls.iter().find(|name| may_be_unseen_host || self.has_host && self.own.contains(*name));
+        let older = older.map(|name| {
+            (
+                name,
+                format!("the gateway {name} has connections that are older than the daemon, whose hosts are unknown"),
+            )
+        });
+        let unnamed = unnamed.or(older).map(|(gateway, says)| {
             Gap::new(GapKind::GatewayHost, says)
                 .with_remedy(format!("ask `mesh-tracer why {}`", tracer_text::shell_word(gateway)))
         });

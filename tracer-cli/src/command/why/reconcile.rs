@@ -39,11 +39,13 @@ pub(super) fn reconcile(series: &[Series], mut reports: Vec<Report>) -> Vec<Repo
         for source in &mut sources {
             for counterpart in counterparts[source.series].iter().filter(|own| own.is_by_time == by_time) {
                 let Counterpart { destination, explained_by, explains_all, .. } = *counterpart;
-                // One node reports each request only once.
+                // One node reports each request only once, unless it cannot match the two sockets of an older connection.
+                let is_same_client = series[destination].client_ip == series[source.series].client_ip;
                 let is_other_node = series[destination].key.node != series[source.series].key.node;
                 for other in find_near(&mut destinations[destination], source) {
                     let is_free = source.paired_with.is_none() && other.paired_with.is_none();
-                    let both = if is_other_node && is_free { source.count.min(other.count) } else { 0 };
+                    let is_twice = is_other_node || is_same_client && source.is_older && other.is_older;
+                    let both = if is_twice && is_free { source.count.min(other.count) } else { 0 };
                     if both > 0 {
                         let standing =
                             source.standing.join(other.standing, !series[destination].client_ip.is_unspecified());

@@ -47,6 +47,7 @@ pub(super) struct Series {
     pub(super) open_pool: Option<ProxyPool>,
     pub(super) has_sidecar_client: bool,
     pub(super) has_gateway_client: bool,
+    pub(super) has_outside_client: bool,
     /// Whether the node saw only a SYN, so that no handshake identifies the connection.
     pub(super) is_only_syn: bool,
     /// Whether the client's proxy may have repeated such a request, so that it did not fail for the client.
@@ -124,6 +125,8 @@ pub(super) struct Report {
     pub(super) is_retried: bool,
     /// Whether the other node has reported a problem for the same connection.
     pub(super) is_confirmed: bool,
+    /// Whether the connection is older than the daemon.
+    pub(super) is_older: bool,
     /// The series of that problem, if it is a failed request too, so that this report already stands for both nodes.
     pub(super) paired_with: Option<usize>,
     /// Whether the record only states that a failure goes on. An earlier record has counted its requests.
@@ -183,6 +186,7 @@ impl SeriesTable {
             order: FlowOrder::of(&record.id),
             is_retried: false,
             is_confirmed: false,
+            is_older: record.seen_from == "middle",
             paired_with: None,
             is_reminder: count == 0,
             since,
@@ -211,6 +215,7 @@ impl Series {
             key,
             client_ip: record.client.ip,
             server_names: list_server_names(record),
+            has_outside_client: record.client.pod.is_none(),
             open_pool: ProxyPool::of_open(record),
             server_pod: pod.as_ref().or(failed.map(|server| &server.pod)).cloned(),
             pod_port: (pod.is_some() && !has_unknown_port(record)).then_some(*port),

@@ -24,6 +24,8 @@ pub(super) struct ClientWatch<'s> {
     pub(super) complete_since: Option<Timestamp>,
     /// Whether every node of the cluster was read.
     pub(super) has_all_nodes: bool,
+    /// The start of the time that the user has asked about. A search for earlier problems begins before it.
+    pub(super) asked_since: Timestamp,
     /// The end of the time that the records cover.
     pub(super) now: Timestamp,
 }

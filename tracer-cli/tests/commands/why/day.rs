@@ -51,3 +51,14 @@ fn counts_the_denied_calls_of_an_older_channel() {
     // The client goes on calling between the reading of its log and the end of the tapes.
     assert!(count.abs_diff(question["failed"].as_u64().unwrap()) <= 1, "{count} of {question}");
 }
+
+#[test]
+fn counts_the_denied_calls_of_each_library_exactly() {
+    let (question, answers) = replay("pools");
+    let count = |answer: &Value| {
+        let [problem] = &answer["troubles"].as_array().unwrap()[..] else { panic!("{answer:#}") };
+        assert_eq!(problem["reason"], "authorization-denied");
+        problem["count"].clone()
+    };
+    assert_eq!(answers.iter().map(count).collect::<Value>(), question["failed"]);
+}

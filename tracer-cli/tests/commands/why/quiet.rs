@@ -107,6 +107,56 @@ fn stray_clients_are_one_line_until_they_become_an_outage() {
 }
 
 #[test]
+fn an_unmarked_failure_before_the_question_remains_unless_equal_ones_are_stray() {
+    for (host, daemons, earlier) in [
+        ("shop.example", [2; 3], 0),
+        ("shop.example", [2, 2, 3], 1),
+        ("shop.example", [1; 3], 1),
+        ("other.example", [2; 3], 1),
+    ] {
+        let mut lines = vec![visit(50, "shop.example", "closed")];
+        lines.extend(
+            (70..)
+                .zip(daemons)
+                .map(|(at, daemon)| visit(at, host, "stray-client").replace("n1-1-", &format!("n1-{daemon}-"))),
+        );
+        let file = journal(&lines);
+        let mut why = command(&["edge/gateway", "-o", "json", "--since", "2026-11-23T10:01:00Z", "--journal"]);
+        let answer = answer(&why.arg(file.path()).output().unwrap());
+        assert_eq!(answer["earlier"].as_array().unwrap().len(), earlier, "{answer:#}");
+    }
+}
+
+#[test]
+fn the_own_node_of_a_stray_client_waits_for_the_gateways_node() {
+    let same = "gateway-handshake-failed";
+    for (end, reason, count) in [(21, same, 0), (80, same, 1), (21, "no-healthy-upstream", 1)] {
+        let own = visit(20, "shop.example", "closed")
+            .replace(same, reason)
+            .replace(r#""reporter":"destination""#, r#""reporter":"source""#);
+        let file = journal(&[visit(1, "shop.example", "stray-client"), own, visit(end, "other.example", "works")]);
+        let mut why = command(&["edge/gateway", "-o", "json", "--since", "2026-11-23T10:00:00Z", "--journal"]);
+        let answer = answer(&why.arg(file.path()).output().unwrap());
+        assert_eq!(problems(&answer).len(), count, "{answer:#}");
+    }
+}
+
+#[test]
+fn an_older_tls_connection_is_a_gap_for_the_hosts_of_its_gateway() {
+    for (host, gateway, has_gap) in
+        [("shop.example", "gateway", true), ("unseen.example", "gateway", true), ("shop.example", "other", false)]
+    {
+        let older = changed(&Flow { server: "edge/gateway-0", ..ROUTED }, |value| {
+            value["seen_from"] = json!("middle");
+            value["gateway"] = json!({"namespace": "edge", "workload": gateway, "host": null, "other_hosts": true, "unreadable": true});
+        });
+        let file = journal(&[older, visit(9, "shop.example", "works")]);
+        let answer = answer(&why_at_end(file.path(), &[host, "-o", "json"]));
+        assert_eq!(limitation_codes(&answer).contains(&"gateway-host"), has_gap, "{answer:#}");
+    }
+}
+
+#[test]
 fn a_scrape_of_a_replaced_daemon_is_a_problem_only_if_it_lasts() {
     for (seconds, conclusion) in [([1, 31], "clear"), ([1, 91], "problems")] {
         let stale = Flow { traffic: "scrape", reason: Some("stale-pod-ip"), cause: None, ..REJECTED };
@@ -183,11 +233,19 @@ fn observe_drops_a_doubt_only_for_a_success_of_the_same_flow_or_pool() {
 }
 
 #[test]
-fn only_traffic_that_is_shown_settles_a_pool_for_observe() {
+fn only_traffic_of_its_own_kind_settles_a_pool_for_observe() {
     let mut pooled: Value = serde_json::from_str(&open_flow(&json!({"reporter": "destination"}))).unwrap();
     pooled["client"]["mesh"] = json!("sidecar");
     let call = record(&Flow { second: 30, id: 7, ..ROUTED });
-    for (traffic, flag, status) in [("app", None, 0), ("probe", None, 1), ("probe", Some("--all"), 0)] {
+    let all = Some("--all");
+    for (pool, traffic, flag, status) in [
+        ("app", "app", None, 0),
+        ("app", "scrape", None, 1),
+        ("app", "scrape", all, 1),
+        ("scrape", "scrape", all, 0),
+        ("scrape", "app", all, 1),
+    ] {
+        pooled["traffic"] = json!(pool);
         let call = call.replace(r#""traffic":"app""#, &format!(r#""traffic":"{traffic}""#));
         let file = journal(&[open_flow(&pooled), call]);
         let mut program = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));

@@ -11,7 +11,11 @@ use tracer_failure_tests::scenario::{Scenario, read_scenarios};
 /// Returns the faults in the scenarios for which `has_tapes` is true.
 fn find_faults(placement: &str, tapes: &[&str], has_tapes: fn(&Scenario, &Path) -> bool) -> Vec<String> {
     let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/data/failures").join(placement);
-    let scenarios = read_scenarios(placement.starts_with("ambient"), &[]).unwrap_or_else(|error| panic!("{error:#}"));
+    let mut scenarios =
+        read_scenarios(placement.starts_with("ambient"), &[]).unwrap_or_else(|error| panic!("{error:#}"));
+    for scenario in &mut scenarios {
+        scenario.is_late = placement.starts_with("late");
+    }
     let recorded: Vec<_> = scenarios.iter().filter(|own| has_tapes(own, &data.join(&own.name))).collect();
     assert!(
         recorded.len() >= if placement.starts_with("ambient") { 25 } else { 39 },
@@ -42,6 +46,13 @@ fn find_faults(placement: &str, tapes: &[&str], has_tapes: fn(&Scenario, &Path) 
 fn tells_the_truth_about_each_scenario_on_two_nodes() {
     // Only some machines can limit the memory of a pod.
     let faults = find_faults("two-nodes", &["client-node.tape", "server-node.tape"], |own, _| !own.has_memory_limit());
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+#[test]
+fn tells_the_truth_about_connections_that_are_older_than_the_daemons() {
+    let has_tapes = |own: &Scenario, _: &Path| own.no_old_connection.is_none() && !own.has_memory_limit();
+    let faults = find_faults("late-two-nodes", &["client-node.tape", "server-node.tape"], has_tapes);
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
 
