@@ -601,6 +601,14 @@ fn another_outside_server_does_not_end_a_jobs_failure() {
         flow_metrics.record(&call(healthy(), worked));
         assert_eq!(has_job_success(&exposition), has_ended, "{failed:?} {worked:?}");
     }
+    for (ip, minute, has_ended) in [("203.0.113.9", 1, false), ("203.0.113.9", 17, true), ("169.254.0.9", 1, true)] {
+        let ((mut flow_metrics, _, exposition), mut failed) = (register(10_000), rejected());
+        (failed.at, failed.server.ip) = (Ktime(1), ip.parse().unwrap());
+        flow_metrics.record(&call(failed, store));
+        flow_metrics.tick(Ktime(0) + Duration::from_mins(minute));
+        flow_metrics.record(&call(healthy(), chat));
+        assert_eq!(has_job_success(&exposition), has_ended, "{ip} {minute}");
+    }
 }
 
 #[test]

@@ -11,7 +11,7 @@ use tracer_api::Problem;
 
 /// The time before a recognized outage in which equal failures belong to it.
 const ONSET: SignedDuration = SignedDuration::from_mins(5);
-/// A daemon marks fewer failures than these even during an outage.
+/// No daemon recognizes an outage by fewer failures.
 const MIN_JUDGED: u64 = 3;
 
 /// Takes the mark from the first failures of an outage, and from the series that the user has asked about.
@@ -36,7 +36,9 @@ pub(super) fn judge_strays(
     let fault_of = |report: &Report| (&series[report.explained_by].key.problem, &series[report.series].key.host);
     let reason_of = |report: &Report| &series[report.explained_by].key.problem.reason;
     let (mut reasons, mut judged) = (HashSet::new(), HashMap::<_, HashMap<_, u64>>::new());
+    let mut marking = HashSet::new();
     for report in reports.iter().filter(|report| report.standing == Stray) {
+        marking.insert(find_daemon(report));
         reasons.extend([reason_of(report), &None].map(|reason| (client_of(report), reason)));
         if report.since >= watch.asked_since {
             let count = judged.entry(fault_of(report)).or_default().entry(find_daemon(report)).or_default();
@@ -54,7 +56,7 @@ pub(super) fn judge_strays(
         // Older releases mark nothing. Their failures before the question do not remain if equal ones are stray now.
         let is_overruled = report.time < watch.asked_since
             && judged.get(&fault_of(report)).is_some_and(|daemons| {
-                !daemons.contains_key(&find_daemon(report)) && daemons.values().any(|count| *count >= MIN_JUDGED)
+                !marking.contains(&find_daemon(report)) && daemons.values().any(|count| *count >= MIN_JUDGED)
             });
         if is_known_stray && is_pending || is_overruled && (is_known_stray || own.has_outside_client) {
             report.standing = Stray;

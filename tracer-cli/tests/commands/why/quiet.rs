@@ -128,6 +128,15 @@ fn an_unmarked_failure_before_the_question_remains_unless_equal_ones_are_stray()
 }
 
 #[test]
+fn an_earlier_outage_remains_if_its_daemon_marks_stray_clients() {
+    let mut lines = vec![visit(49, "other.example", "stray-client"), visit(50, "shop.example", "closed")];
+    lines.extend((70..73).map(|at| visit(at, "shop.example", "stray-client").replace("n1-1-", "n1-2-")));
+    let file = journal(&lines);
+    let answer = answer(&why_at_end(file.path(), &["edge/gateway", "-o", "json", "--since", "2026-11-23T10:01:00Z"]));
+    assert_eq!(answer["earlier"].as_array().unwrap().len(), 1, "{answer:#}");
+}
+
+#[test]
 fn the_own_node_of_a_stray_client_waits_for_the_gateways_node() {
     let same = "gateway-handshake-failed";
     for (end, reason, count) in [(21, same, 0), (80, same, 1), (21, "no-healthy-upstream", 1)] {

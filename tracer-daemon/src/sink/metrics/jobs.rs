@@ -8,6 +8,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 use std::collections::HashMap;
 use std::hash::Hash;
+use std::net::IpAddr;
 use std::sync::atomic::AtomicU64;
 use tracer_engine::record::{Attribution, EvidenceKind, FlowRecord, Reporter, Traffic, VerdictScope};
 use tracer_engine::socket::{Lookup, LookupResult};
@@ -35,8 +36,9 @@ pub(super) struct JobMetrics {
 }
 
 /// The address is left out, because a retry can take another one of the same name.
-#[derive(PartialEq, Debug)]
+#[derive(Debug)]
 struct OutsideCall {
+    at: Ktime,
     pod: Name,
     port: u16,
     host: Option<Name>,
@@ -93,7 +95,7 @@ impl JobMetrics {
             let labels = RejectionLabels { peers, ..RejectionLabels::of(record) };
             if let Some(lookup) = &record.lookup {
                 self.note_missed_name(&labels.peers, lookup, *at);
-            } else if record.server.identity == Attribution::External && record.server.service.is_none() {
+            } else if is_outside_server(record) {
                 self.note_outside_failure(&labels.peers, OutsideCall::of(record, &pod.pod.name));
             }
             self.failures.set(labels, time, *at, &pod.pod.namespace);
@@ -115,8 +117,8 @@ impl JobMetrics {
             self.outside_calls.retain(|own, _| self.failures.known.keys().any(|labels| labels.peers == *own));
         }
         let failed = self.outside_calls.entry(peers.clone()).or_default();
-        failed.retain(|own| own.pod == call.pod);
-        if failed.len() < MAX_NAMES && !failed.contains(&call) {
+        failed.retain(|own| own.pod == call.pod && (own.port, &own.host) != (call.port, &call.host));
+        if failed.len() < MAX_NAMES {
             failed.push(call);
         }
     }
@@ -155,6 +157,10 @@ impl JobMetrics {
             names.retain(|_, missed| *missed >= before);
             !names.is_empty()
         });
+        self.outside_calls.retain(|_, failed| {
+            failed.retain(|own| own.at >= before);
+            !failed.is_empty()
+        });
         self.successes.expire(before);
     }
 }
@@ -169,7 +175,7 @@ impl OutsideCall {
             },
             _ => None,
         };
-        Self { pod: pod.clone(), port: record.server.port, host }
+        Self { at: record.at, pod: pod.clone(), port: record.server.port, host }
     }
 
     /// Returns whether this failure remains, because the same run has only reached another server.
@@ -204,6 +210,12 @@ impl<L: Clone + Eq + Hash> TimeFamily<L> {
             self.series.remove(ticket);
         }
     }
+}
+
+/// Leaves out link-local addresses, at which libraries only look for a cloud's metadata service.
+fn is_outside_server(FlowRecord { server, .. }: &FlowRecord) -> bool {
+    let is_link_local = matches!(server.ip.to_canonical(), IpAddr::V4(ip) if ip.is_link_local());
+    server.identity == Attribution::External && server.service.is_none() && !is_link_local
 }
 
 fn find_boot_time() -> f64 {
