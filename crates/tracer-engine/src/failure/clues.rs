@@ -264,7 +264,9 @@ impl ClueTable {
     fn note_opening(&mut self, event: &SocketEvent, view: &SocketView) {
         let (local, remote) = (event.socket.local, event.socket.remote);
         // The client's own proxy accepts a captured connection, so only the proxies' sockets prove that a peer is alive.
+        // An older socket is also found by what it sends.
         if self.last_stall.is_some()
+            && !matches!(event.change, SocketChange::Found(_))
             && matches!(view.role, SocketRole::Proxy | SocketRole::Inbound | SocketRole::Accepted)
         {
             insert_bounded(&mut self.alive, remote.ip, event.at);
