@@ -580,17 +580,41 @@ fn has_job_success(exposition: &Exposition) -> bool {
     exposition.encode(ExpositionFormat::Classic).unwrap().contains("\nmeshtracer_job_last_success")
 }
 
+fn call_outside(mut record: FlowRecord, (port, host): (u16, Option<&str>), second: u64) -> Record {
+    use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
+    (record.server.identity, record.server.service, record.server.port) = (Attribution::External, None, port);
+    let sends = ClientBytes::Tls { sni: MaybeKnown::Known(host.map(Into::into)), alpn: smallvec![] };
+    let (from, to) = (CallSource::Ip(record.client.ip), tracer_istio::net::Endpoint::new(record.server.ip, port));
+    record.simulation.calls =
+        [Call { from, to, sends, uid: None, request: None, circumstances: Circumstances::default() }].into();
+    of_job("backup", second, record)
+}
+
+#[test]
+fn a_jobs_outside_calls_count_in_any_order_of_their_verdicts() {
+    for (store_worked, has_ended) in [(1, false), (3, true)] {
+        let calls = [
+            call_outside(healthy(), (443, Some("store.example")), store_worked),
+            call_outside(rejected(), (443, Some("store.example")), 2),
+            call_outside(rejected(), (443, Some("chat.example")), 4),
+            call_outside(healthy(), (443, Some("chat.example")), 5),
+        ];
+        let orders = (0..256).map(|digits: usize| [0, 2, 4, 6].map(|shift| (digits >> shift) & 3));
+        for order in orders.filter(|order| (0..4).all(|at| order.contains(&at))) {
+            let (mut flow_metrics, _, exposition) = register(10_000);
+            for at in order {
+                flow_metrics.record(&calls[at]);
+            }
+            let text = exposition.encode(ExpositionFormat::Classic).unwrap();
+            let time = |name| sample(&text, &format!("meshtracer_job_last_{name}_timestamp_seconds"), &[]);
+            assert_eq!(time("success") > time("failure"), has_ended, "{order:?}: {text}");
+        }
+    }
+}
+
 #[test]
 fn another_outside_server_does_not_end_a_jobs_failure() {
-    use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
-    let call = |mut record: FlowRecord, (port, host): (u16, Option<&str>)| {
-        (record.server.identity, record.server.service, record.server.port) = (Attribution::External, None, port);
-        let sends = ClientBytes::Tls { sni: MaybeKnown::Known(host.map(Into::into)), alpn: smallvec![] };
-        let (from, to) = (CallSource::Ip(record.client.ip), tracer_istio::net::Endpoint::new(record.server.ip, port));
-        record.simulation.calls =
-            [Call { from, to, sends, uid: None, request: None, circumstances: Circumstances::default() }].into();
-        of_job("backup", 1, record)
-    };
+    let call = |record, server| call_outside(record, server, 1);
     let (store, chat) = ((443, Some("store.example")), (443, Some("chat.example")));
     for (failed, worked, has_ended) in
         [(store, store, true), ((443, None), store, true), (store, chat, false), ((22, None), chat, false)]

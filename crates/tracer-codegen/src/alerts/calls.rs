@@ -152,9 +152,9 @@ fn select_timeouts_at_server() -> String {
 fn job_rule() -> AlertRule {
     let name = "MeshTracerJobCallsFailed";
     let peers = format!("{CLIENT}, {SERVER}, {SERVICE}");
-    // A series lasts for 15 minutes, so the alert of an hourly Job has no pause.
+    // A series lasts for 15 minutes, so the alert of an hourly Job has no pause. A late failure can take a success back.
     let select_last = |result: &str, by: &str| {
-        format!("max by ({by}) (max_over_time(meshtracer_job_last_{result}_timestamp_seconds[1h]))")
+        format!("max by ({by}) (last_over_time(meshtracer_job_last_{result}_timestamp_seconds[1h]))")
     };
     let failures = select_last("failure", &format!("{peers}, reason, cause"));
     // A Job that runs every minute also has a rate, and keeps the alert that came first.

@@ -2,25 +2,26 @@
 //!
 //! The next pod of a Job may run on another node, so only Prometheus can see whether a success followed a failure.
 
+mod outside;
+
 use super::labels::{PeerLabels, RejectionLabels};
+use outside::{OutsideCall, OutsideRun, is_outside_server};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::net::IpAddr;
 use std::sync::atomic::AtomicU64;
 use tracer_engine::record::{Attribution, EvidenceKind, FlowRecord, Reporter, Traffic, VerdictScope};
 use tracer_engine::socket::{Lookup, LookupResult};
 use tracer_istio::net::{Ktime, Name};
 use tracer_istio::verdict::{Class, Reason, ReasonTrait, Symptom};
-use tracer_istio::walk::outcome::{ClientBytes, MaybeKnown};
 use tracer_recording::fair::{FairStore, Ticket};
 use tracer_system::clock;
 
 /// The number of series in each family. Beyond it, the namespace with the most series loses its idlest one.
 const MAX_SERIES: usize = 256;
-/// The number of missed DNS names, and of failed outside calls, that are kept for one Job and server.
+/// The number of missed DNS names that are kept for one Job and server.
 const MAX_NAMES: usize = 16;
 
 #[derive(Debug)]
@@ -29,19 +30,10 @@ pub(super) struct JobMetrics {
     successes: TimeFamily<PeerLabels>,
     /// The unresolved DNS names of the peers in `failures`, each with its last miss. `None` stands for names that were not kept.
     missed_names: HashMap<PeerLabels, HashMap<Option<Name>, Ktime>>,
-    /// The failed calls of the last run of each peer in `failures` whose labels name no server.
-    outside_calls: HashMap<PeerLabels, Vec<OutsideCall>>,
+    /// The last run of each peer whose labels name no server.
+    outside_runs: HashMap<PeerLabels, OutsideRun>,
     /// The Unix time of `Ktime(0)` in seconds.
     booted: f64,
-}
-
-/// The address is left out, because a retry can take another one of the same name.
-#[derive(Debug)]
-struct OutsideCall {
-    at: Ktime,
-    pod: Name,
-    port: u16,
-    host: Option<Name>,
 }
 
 #[derive(Debug)]
@@ -63,7 +55,7 @@ impl JobMetrics {
             failures,
             successes,
             missed_names: HashMap::new(),
-            outside_calls: HashMap::new(),
+            outside_runs: HashMap::new(),
             booted: find_boot_time(),
         }
     }
@@ -96,31 +88,31 @@ impl JobMetrics {
             if let Some(lookup) = &record.lookup {
                 self.note_missed_name(&labels.peers, lookup, *at);
             } else if is_outside_server(record) {
-                self.note_outside_failure(&labels.peers, OutsideCall::of(record, &pod.pod.name));
+                let call = OutsideCall::of(record, &pod.pod.name, time);
+                if self.find_run(&labels.peers).add_failure(call) {
+                    self.successes.keep_before(&labels.peers, time);
+                }
             }
             self.failures.set(labels, time, *at, &pod.pod.namespace);
         } else if verdict.class != Class::Rejected && !is_later_request && has_succeeded {
-            if let Some(failed) = self.outside_calls.get_mut(&peers) {
-                let success = OutsideCall::of(record, &pod.pod.name);
-                failed.retain(|own| own.outlasts(&success));
-                if !failed.is_empty() {
-                    return;
-                }
+            let latest = if is_outside_server(record) || self.outside_runs.contains_key(&peers) {
+                self.find_run(&peers).add_success(OutsideCall::of(record, &pod.pod.name, time))
+            } else {
+                Some(time)
+            };
+            if let Some(time) = latest {
+                self.successes.set(peers, time, *at, &pod.pod.namespace);
             }
-            self.outside_calls.remove(&peers);
-            self.successes.set(peers, time, *at, &pod.pod.namespace);
         }
     }
 
-    fn note_outside_failure(&mut self, peers: &PeerLabels, call: OutsideCall) {
-        if self.outside_calls.len() >= 2 * MAX_SERIES {
-            self.outside_calls.retain(|own, _| self.failures.known.keys().any(|labels| labels.peers == *own));
+    fn find_run(&mut self, peers: &PeerLabels) -> &mut OutsideRun {
+        if self.outside_runs.len() >= 3 * MAX_SERIES {
+            self.outside_runs.retain(|own, _| {
+                self.successes.known.contains_key(own) || self.failures.known.keys().any(|labels| labels.peers == *own)
+            });
         }
-        let failed = self.outside_calls.entry(peers.clone()).or_default();
-        failed.retain(|own| own.pod == call.pod && (own.port, &own.host) != (call.port, &call.host));
-        if failed.len() < MAX_NAMES {
-            failed.push(call);
-        }
+        self.outside_runs.entry(peers.clone()).or_default()
     }
 
     fn note_missed_name(&mut self, peers: &PeerLabels, lookup: &Lookup, at: Ktime) {
@@ -157,31 +149,8 @@ impl JobMetrics {
             names.retain(|_, missed| *missed >= before);
             !names.is_empty()
         });
-        self.outside_calls.retain(|_, failed| {
-            failed.retain(|own| own.at >= before);
-            !failed.is_empty()
-        });
+        self.outside_runs.retain(|_, run| run.keep_since(before));
         self.successes.expire(before);
-    }
-}
-
-impl OutsideCall {
-    fn of(record: &FlowRecord, pod: &Name) -> Self {
-        let host = match &record.simulation.calls[..] {
-            [call] => match &call.sends {
-                ClientBytes::Http { host: MaybeKnown::Known(name), .. }
-                | ClientBytes::Tls { sni: MaybeKnown::Known(name), .. } => name.clone(),
-                _ => None,
-            },
-            _ => None,
-        };
-        Self { at: record.at, pod: pod.clone(), port: record.server.port, host }
-    }
-
-    /// Returns whether this failure remains, because the same run has only reached another server.
-    fn outlasts(&self, success: &Self) -> bool {
-        let is_other_host = self.host.is_some() && success.host.is_some() && self.host != success.host;
-        self.pod == success.pod && (self.port != success.port || is_other_host)
     }
 }
 
@@ -204,18 +173,19 @@ impl<L: Clone + Eq + Hash> TimeFamily<L> {
         self.known.insert(labels, (ticket, at));
     }
 
+    /// Moves a later time of this series to just before `time`.
+    fn keep_before(&self, labels: &L, time: f64) {
+        if let Some(gauge) = self.family.get(labels) {
+            gauge.set(gauge.get().min(time - 0.001));
+        }
+    }
+
     fn expire(&mut self, before: Ktime) {
         for (labels, (ticket, _)) in self.known.extract_if(|_, (_, used)| *used < before) {
             self.family.remove(&labels);
             self.series.remove(ticket);
         }
     }
-}
-
-/// Leaves out link-local addresses, at which libraries only look for a cloud's metadata service.
-fn is_outside_server(FlowRecord { server, .. }: &FlowRecord) -> bool {
-    let is_link_local = matches!(server.ip.to_canonical(), IpAddr::V4(ip) if ip.is_link_local());
-    server.identity == Attribution::External && server.service.is_none() && !is_link_local
 }
 
 fn find_boot_time() -> f64 {
