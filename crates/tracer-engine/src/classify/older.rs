@@ -4,9 +4,9 @@
 
 use super::candidates::{CandidateOutcome, Candidates, Deviation};
 use super::traffic::is_called_by_agent;
-use crate::flow::{FlowView, LegSocket};
+use crate::flow::{FlowView, LegSocket, Side};
 use crate::record::{EvidenceKind, EvidenceLine, LegKind};
-use crate::socket::Protocol;
+use crate::socket::{FinSender, Protocol};
 use smallvec::SmallVec;
 use std::sync::Arc;
 use tracer_istio::mesh::index::{AddressOwner, Index};
@@ -15,7 +15,7 @@ use tracer_istio::net::{Endpoint, Ktime, Name};
 use tracer_istio::verdict::Class;
 use tracer_istio::walk::outcome::{ArrivalEnd, ClientBytes, MaybeKnown};
 
-/// An older connection that has carried payload, and has stayed open for longer than a rejection takes.
+/// An older connection that has carried payload. It has outlasted a rejection, or its client has finished it.
 #[derive(Debug)]
 pub(super) struct LastingConnection {
     protocol: Option<Protocol>,
@@ -72,7 +72,7 @@ impl LastingConnection {
         let called = root.client.as_ref().filter(|_| root.first_from_client().is_none());
         let service = called.and_then(|client| find_likely_service(index, client.socket.remote, now));
         let is_to_pod = service.is_some_and(|own| own.is_headless());
-        (is_used && root.closed_at().unwrap_or(now) >= settled).then(|| Self {
+        (is_used && root.closed_at().unwrap_or(now) >= settled || is_finished_by_client(flow)).then(|| Self {
             protocol: find_protocol(flow),
             likely_host: service.map(|own| own.hostname.clone()),
             is_to_pod,
@@ -120,6 +120,15 @@ impl LastingConnection {
     fn has_likely_host(&self, candidate: &CandidateOutcome<'_>) -> bool {
         matches!(&candidate.outcome.sends, ClientBytes::Http { host: MaybeKnown::Known(host @ Some(_)), .. } if *host == self.likely_host)
     }
+}
+
+/// Returns whether the client has closed first, after an answer. A proxy closes a rejected connection itself.
+fn is_finished_by_client(flow: &FlowView<'_>) -> bool {
+    let client = if flow.primary_side() == Side::Client { FinSender::This } else { FinSender::Peer };
+    let close = flow.primary_socket().and_then(|socket| socket.closed.as_ref()).map(|closed| &closed.close);
+    close.is_some_and(|close| close.first_fin == Some(client) && close.reset.is_none() && !close.timed_out)
+        && flow.root.has_client_payload()
+        && flow.root.has_server_payload()
 }
 
 fn is_http(candidate: &CandidateOutcome<'_>) -> bool {

@@ -554,6 +554,32 @@ fn keeps_candidates_for_an_unanswered_connection_older_than_the_tracer() {
     }
 }
 
+#[test]
+fn an_older_connection_that_its_client_finishes_at_once_has_a_class() {
+    for (closer, answered, has_class) in
+        [(Sender::Client, true, true), (Sender::Client, false, false), (Sender::Server, true, false)]
+    {
+        let cluster = Cluster::new(&["istio-system", "search"]).sidecar(FROM, "10.244.1.20").sidecar(AT, "10.244.1.21");
+        let cluster = cluster.vip("search/es", "10.96.0.5", &[("es-1", "10.244.1.21")], &[("http", 80, 8080)]);
+        let mut lab = Lab::new(cluster.mtls(MtlsMode::Strict));
+        let mut app = lab.connect_captured(FROM, "10.96.0.5:80");
+        lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
+        if answered {
+            lab.wire.send(&mut app, Sender::Server, &payloads::OTHER);
+        }
+        lab.wire.close(&app, closer);
+        keep_closes(&mut lab);
+        for event in &mut lab.wire.events {
+            if let SocketChange::Closed(close) = &mut event.change {
+                close.opened = None;
+            }
+        }
+        let records = run_attached_at(lab.wire.events[0].at, lab);
+        let [flow] = flows(&records)[..] else { panic!("not one flow: {records:#?}") };
+        assert_eq!(flow.verdict.class != Class::Undetermined, has_class, "{flow:#?}");
+    }
+}
+
 /// The tracer finds the sockets that were open before it started. The events for these sockets carry the time at which
 /// the tracer began to load its probes. Here, loading takes 3 seconds, longer than `EngineConfig::verdict_deadline`.
 /// The deadline must count from the end of loading. The connection closes 1 second after the end of loading, which is
