@@ -14,10 +14,16 @@ use tracer_istio::walk::outcome::Component;
 /// Envoy waits this long for its HTTP/1 client to close first (`delayed_close_timeout`).
 pub(super) const DELAYED_CLOSE: Duration = Duration::from_secs(1);
 
+/// Returns how much later than the server's close the client can see its failure.
+pub(super) fn find_delay(case: &Case<'_>) -> Duration {
+    // Two proxies both wait if they speak HTTP/1 to each other.
+    let proxies = 1 + u32::from(case.is_by_sidecar() || case.gateway.is_some());
+    if matches!(case.seen.sign, Sign::CutAnswer { .. }) { proxies * DELAYED_CLOSE + SLACK } else { SLACK }
+}
+
 pub(super) fn explain(case: &Case<'_>) -> Finding {
     let is_stream = matches!(case.seen.sign, Sign::Answer(_));
-    let delay = if is_stream { SLACK } else { DELAYED_CLOSE + SLACK };
-    let time = case.seen.at.before(delay).max(case.asked)..=case.until + SLACK;
+    let time = case.seen.at.before(find_delay(case)).max(case.asked)..=case.until + SLACK;
     let by_app = case.known.apps.find(case, |sign| sign.conduct == AppConduct::CutAnswer && time.contains(&sign.at));
     // An application that knows the call's deadline resets a stream at the same moment as the proxy.
     if answers::matching_timeout(case).is_some() && (is_stream || by_app.is_none()) {

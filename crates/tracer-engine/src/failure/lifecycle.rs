@@ -3,6 +3,7 @@
 use super::PATIENCE;
 use super::case::{Case, Related, SLACK, has_sidecar};
 use super::clues::ClueKind;
+use super::cut_answer::find_delay;
 use super::finding::{Finding, Time};
 use super::sign::Sign;
 use crate::flow::Side;
@@ -123,7 +124,7 @@ fn crashed(case: &Case<'_>) -> Option<Finding> {
     let is_refused = matches!(case.seen.sign, Sign::ConnectFailed(_))
         || case.clues.iter().any(|related| matches!(related.clue.kind, ClueKind::ConnectFailed(_)))
         || matches!(case.seen.sign, Sign::Answer(AnswerError::Response { head, .. }) if head.body == Some(ResponseBody::UpstreamConnectionFailure));
-    let since = case.seen.at.before(if is_refused { RESTART_TIME } else { SLACK });
+    let since = case.seen.at.before(if is_refused { RESTART_TIME } else { find_delay(case) });
     let (event, exit) = events(case, since)
         .take_while(|event| event.at <= case.until + PATIENCE + WATCH_DELAY)
         .find_map(|event| match &event.kind {

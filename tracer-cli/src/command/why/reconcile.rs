@@ -110,13 +110,25 @@ fn find_counterparts(series: &[Series]) -> Vec<Vec<Counterpart>> {
 pub(super) fn is_same_call(source: &Series, destination: &Series) -> bool {
     let client = destination.client_ip;
     let is_tunnelled = destination.key.problem.reason.as_deref() == Some(Reason::AmbientHbone.code());
+    let called_pod = source.server_pod.as_ref().filter(|_| !names_pod_behind(source, destination));
     (source.key.has_failure || destination.key.has_failure || destination.is_only_syn || is_tunnelled)
         && (client.is_unspecified() || client == source.client_ip)
         && !is_other_answer(source, destination)
         && source.key.problem.traffic == destination.key.problem.traffic
-        && source.server_pod.as_ref().zip(destination.server_pod.as_ref()).is_none_or(|(one, other)| one == other)
+        && called_pod.zip(destination.server_pod.as_ref()).is_none_or(|(one, other)| one == other)
         && source.key.host.as_ref().zip(destination.key.host.as_ref()).is_none_or(|(one, other)| one == other)
         && source.pod_port.zip(destination.pod_port).is_none_or(|(one, other)| one == other)
+}
+
+/// Returns whether `source` has called the Service of the gateway that reports `destination`, and names its backend's pod.
+fn names_pod_behind(source: &Series, destination: &Series) -> bool {
+    let [Some(called), Some(reporter)] = [source, destination].map(|own| own.newest.gateway.as_ref()) else {
+        return false;
+    };
+    let failed = source.newest.failure.as_ref().and_then(|failure| failure.server.as_ref());
+    source.pod_port.is_none()
+        && called.full_name() == reporter.full_name()
+        && failed.is_some_and(|pod| *pod.namespace != *called.namespace || *pod.workload != *called.workload)
 }
 
 /// Returns whether the server's side sent a 4xx or a denial, and the client got something else. A proxy forwards both.

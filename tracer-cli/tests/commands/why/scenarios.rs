@@ -57,6 +57,12 @@ fn tells_the_truth_about_connections_that_are_older_than_the_daemons() {
 }
 
 #[test]
+fn tells_the_truth_about_older_connections_on_one_node() {
+    let faults = find_faults("late-one-node", &["node.tape"], |_, folder| folder.exists());
+    assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+#[test]
 fn tells_the_truth_about_the_scenarios_on_one_node() {
     let faults = find_faults("one-node", &["node.tape"], |_, folder| folder.exists());
     assert!(faults.is_empty(), "{}", faults.join("\n"));

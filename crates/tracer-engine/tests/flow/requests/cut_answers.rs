@@ -2,9 +2,11 @@
 
 use super::{CLIENT, IDLE, PLAIN_SERVER, SECOND, SERVER, Scene, count, details};
 use crate::wire::payloads;
+use tracer_engine::record::Reporter;
 use tracer_engine::socket::{
     Answer, AnswerError, Close, Dialogue, Direction, FinSender, Millis, Reset, SocketChange, Unfinished,
 };
+use tracer_istio::mesh::facts::{ContainerExit, PodLifecycle};
 use tracer_istio::verdict::{Cause, Reason};
 
 const CUT: Dialogue = Dialogue { unfinished: Some(Unfinished::Body(300)), ..IDLE };
@@ -25,6 +27,32 @@ fn the_servers_node_knows_that_the_application_cut_a_body() {
         );
         assert!(details(&record).contains("300 bytes before the end"), "{record:?}");
     }
+}
+
+#[test]
+fn each_sidecar_can_delay_the_end_of_a_cut_body() {
+    for (seconds, cause) in [(2, Some(Cause::AppEndedAnswer)), (3, None)] {
+        let mut scene = Scene::new();
+        let (app, local) = scene.kept_alive_call();
+        scene.end(&local, FinSender::Peer, CUT);
+        scene.lab.wire.advance(seconds * SECOND);
+        scene.end(&app, FinSender::Peer, Dialogue { waited: Millis(seconds * 1000 + 50), ..CUT });
+        let failures = scene.failures(&[CLIENT, SERVER]);
+        let of_client = failures.iter().find(|own| own.reporter == Reporter::Source).unwrap();
+        assert_eq!(of_client.verdict.cause(), cause, "{failures:#?}");
+    }
+}
+
+#[test]
+fn a_crash_can_be_known_before_the_sidecars_end_the_body() {
+    let mut scene = Scene::new();
+    let (app, local) = scene.kept_alive_call();
+    scene.end(&local, FinSender::Peer, CUT);
+    let exits = vec![ContainerExit { container: "app".into(), code: 1, ..Default::default() }];
+    scene.change_pod(SECOND, SERVER, PodLifecycle { terminating: false, exits, initializing: None });
+    scene.lab.wire.advance(2 * SECOND);
+    scene.end(&app, FinSender::Peer, Dialogue { waited: Millis(2050), ..CUT });
+    assert_eq!(scene.only_failure(&[CLIENT]).verdict.reason, Some(Reason::ServerCrashed));
 }
 
 #[test]
