@@ -84,6 +84,10 @@ pub struct PodPlaces {
     /// The namespaces of the question that the cluster does not have.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub missing_namespaces: BTreeSet<Name>,
+    /// The gateways among the pods that end their clients' TLS, as `namespace/workload`. For all pods, a
+    /// Gateway stands in for pods that are not known.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub tls_gateways: BTreeSet<String>,
 }
 
 /// A text filter for records. A line passes if it contains at least one text of every group. For example,

@@ -7,6 +7,7 @@ use tracer_engine::record::FlowRecord;
 use tracer_istio::explain::{add_new, find_caveats, find_fact_caveats};
 use tracer_istio::fix::{CallEvidence, RejectedCall, find_fix};
 use tracer_istio::mesh::facts::{Enrolment, Kind, ObjectKey, Pod};
+use tracer_istio::mesh::gateway::open_tls::{has_tls_server, list_tls_gateways};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::{Ktime, Name};
 use tracer_istio::verdict::{CandidateReason, Cause, Reason, Symptom};
@@ -127,11 +128,18 @@ pub fn locate_pods(index: &Index, names: &[NameQuery]) -> PodPlaces {
     for pod in pods().filter(|pod| is_named(pod) || is_selected(pod)) {
         places.namespaces.insert(pod.key.namespace.clone());
         places.nodes.insert(pod.node.clone());
+        if has_tls_server(index, pod) {
+            places.tls_gateways.insert(format!("{}/{}", pod.key.namespace, pod.workload.name));
+        }
     }
     // Every node has pods of DaemonSets, so these alone do not make it part of a question about all pods.
     let is_everything = names.iter().any(|query| query.namespace.is_none() && query.name.is_none());
     if is_everything {
         places.nodes.clear();
+        // A daemon may not know the pods of a gateway on another node.
+        if places.tls_gateways.is_empty() {
+            places.tls_gateways.extend(list_tls_gateways(index).min().map(ObjectKey::to_string));
+        }
     }
     let may_call = |pod: &Pod| {
         *pod.enrolment != Enrolment::None || !is_everything && places.namespaces.contains(&pod.key.namespace)

@@ -238,8 +238,11 @@ async fn find_answer(
     let lacks_nodes = matches!(source, RecordSource::Socket(_)) && result.count_cluster_nodes() > Some(1);
     let needs_places = flows == 0 || lacks_nodes || source.is_recording();
     let (names, is_first_search) = (subject.to_queries(), located.is_none());
+    let has_failed = answer.troubles.iter().any(|own| {
+        options.guard.fails_on(&own.class) || options.guard.fail_on.is_empty() && own.state == ProblemState::Failing
+    });
     let places = match daemons.as_ref().filter(|_| is_first_search && !names.is_empty()) {
-        Some(daemons) if needs_places || subject.can_be_service() => daemons.locate_pods(names).await,
+        Some(daemons) if needs_places || subject.can_be_service() || !has_failed => daemons.locate_pods(names).await,
         _ => located.or(result.places.take()),
     };
     // The record of a call to a pod's address may name no Service, or another one.
@@ -248,15 +251,17 @@ async fn find_answer(
         return Box::pin(find_answer(options, searched, subject, places)).await;
     }
     answer.failed_requests = sum_counts(&answer.troubles, true);
+    // A load balancer keeps its connections for hours, so the time range may have none of their records.
+    let configured = places.iter().flat_map(|own| &own.tls_gateways);
+    let configured = configured.filter(|name| subject::is_in_matched_namespace(name, result.flows.matches()));
+    let configured = configured.cloned().collect();
+    result.flows.gateways.unreadable.fall_back_to(configured);
     result.places = places.filter(|_| needs_places);
     let exists = result.places.as_ref().is_some_and(|places| !places.namespaces.is_empty());
     if let Some(name) = subject.name().filter(|_| answer.nodes.is_empty() && answer.earlier.is_empty() && !exists) {
         answer.similar_names = search::find_similar_names(searched, name, range).await;
     }
     // This search reads the journals again, so an answer that is already negative goes without it.
-    let has_failed = answer.troubles.iter().any(|own| {
-        options.guard.fails_on(&own.class) || options.guard.fail_on.is_empty() && own.state == ProblemState::Failing
-    });
     if let Some(journals) = searched.journals.as_ref().filter(|_| !has_failed) {
         journal_search::search_peers(journals, &subject, range, &mut result.state)?;
     }

@@ -19,6 +19,13 @@ impl UnreadableGateways {
         self.0.extend(visit.filter(|visit| visit.unreadable && has_room).map(GatewayVisit::full_name));
     }
 
+    /// Takes the gateways that the facts show, if no record has shown one.
+    pub(crate) fn fall_back_to(&mut self, names: Vec<String>) {
+        if self.0.is_empty() {
+            self.0.extend(names.into_iter().take(MAX_NAMES));
+        }
+    }
+
     pub(crate) fn find_gap(&self) -> Option<Gap> {
         let names: Vec<String> = self.0.iter().cloned().collect();
         let says = format!(

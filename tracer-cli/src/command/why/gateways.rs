@@ -22,7 +22,7 @@ pub(super) struct BackendLeg {
 pub(super) struct SeenGateways {
     /// The gateways that the subject's records name.
     own: BTreeSet<String>,
-    unreadable: UnreadableGateways,
+    pub(super) unreadable: UnreadableGateways,
     /// The gateways with failures that may be the subject's, although their records do not name it.
     with_unnamed_failures: BTreeSet<String>,
     /// The gateways with a TLS connection whose server name was not seen.

@@ -43,6 +43,11 @@ enum SubjectScope {
 /// The places where records had the subject's name: the index of the reading, and the namespace.
 pub(super) type NameMatches = BTreeSet<(usize, String)>;
 
+/// Returns whether records had the subject's name in no other namespace than that of `namespace/name`.
+pub(super) fn is_in_matched_namespace(full_name: &str, matches: &NameMatches) -> bool {
+    matches.iter().all(|(_, matched)| full_name.split('/').next() == Some(matched))
+}
+
 impl Subject {
     /// Applies `--namespace`. It has no effect on an address, or on a name that has its own namespace.
     pub fn in_namespace(self, namespace: Option<&str>) -> Result<Self, CommandError> {
@@ -179,8 +184,8 @@ impl Subject {
     /// Adds the workloads that the facts have behind the Service, in the namespace where records had its name. Returns
     /// whether one of them is new.
     pub(super) fn add_selected_workloads(&mut self, places: &PodPlaces, matches: &NameMatches) -> bool {
-        let workloads = places.selected_workloads.iter().filter_map(|name| name.split_once('/'));
-        let own = workloads.filter(|(namespace, _)| matches.iter().all(|(_, matched)| matched == namespace));
+        let workloads = places.selected_workloads.iter().filter(|name| is_in_matched_namespace(name, matches));
+        let own = workloads.filter_map(|name| name.split_once('/'));
         self.add_backing_workloads(own.map(|(namespace, name)| (namespace.to_owned(), name.to_owned())).collect())
     }
 

@@ -51,6 +51,7 @@ pub(super) fn search_tapes(
                     places.client_nodes.extend(own.client_nodes);
                     places.has_services |= own.has_services;
                     places.selected_workloads.extend(own.selected_workloads);
+                    places.tls_gateways.extend(own.tls_gateways);
                     nodes.extend(facts.keys(Kind::Node));
                 }
                 tapes.push(tape.into());

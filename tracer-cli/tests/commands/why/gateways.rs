@@ -44,6 +44,14 @@ impl Tape {
         fs::write(&self.file, text.replace(&format!("\"{}:", self.client_ip), "\"203.0.113.9:")).unwrap();
     }
 
+    fn remove_lines(&self, text_in_line: &str) {
+        let text = fs::read_to_string(&self.file).unwrap();
+        let mut kept: Vec<&str> = text.lines().filter(|line| !line.contains(text_in_line)).collect();
+        kept.pop();
+        let end = json!({"end": {"inputs": kept.len() - 1}});
+        fs::write(&self.file, format!("{}\n{end}\n", kept.join("\n"))).unwrap();
+    }
+
     /// Deletes the scenario's namespace and its pods at the end of the tape.
     fn delete_namespace(&self) {
         let text = fs::read_to_string(&self.file).unwrap();
@@ -149,6 +157,23 @@ fn a_gateway_that_ends_tls_is_never_called_healthy() {
         let (answer, text) = (tape.ask(subject), stdout(&tape.why(subject, &[])));
         assert!(answer["troubles"] == json!([]) && has_gap(&answer, "gateway-tls"), "{answer:#}");
         assert!(!text.contains("no problems"), "{text}");
+    }
+}
+
+#[test]
+fn a_gateway_that_ends_tls_has_its_gap_without_a_new_connection() {
+    for (mode, ends_tls) in [("SIMPLE", true), ("MUTUAL", true), ("PASSTHROUGH", false), ("ISTIO_MUTUAL", false)] {
+        let tape = Tape::without_client("gateway-control");
+        fs::write(&tape.file, fs::read_to_string(&tape.file).unwrap().replace("SIMPLE", mode)).unwrap();
+        tape.remove_lines(r#"{"socket":"#);
+        for (subject, is_gateway) in [("gateway", true), ("server", false)] {
+            let answer = tape.ask(subject);
+            assert_eq!(answer["flows"], 0);
+            assert_eq!(has_gap(&answer, "gateway-tls"), ends_tls && is_gateway, "{mode}: {answer:#}");
+        }
+        tape.remove_lines(r#""kind":"Pod""#);
+        let all = answer(&command(&["-o", "json", "--tape"]).arg(tape.file.path()).output().unwrap());
+        assert_eq!(has_gap(&all, "gateway-tls"), ends_tls, "{mode}: {all:#}");
     }
 }
 
