@@ -613,6 +613,18 @@ fn a_jobs_outside_calls_count_in_any_order_of_their_verdicts() {
 }
 
 #[test]
+fn a_late_failure_takes_no_success_back_if_its_retry_may_be_forgotten() {
+    let (mut flow_metrics, _, exposition) = register(10_000);
+    for (port, second) in [(443, 3)].into_iter().chain((1..=20).map(|port| (port, 4))).chain([(80, 1)]) {
+        flow_metrics.record(&call_outside(healthy(), (port, None), second));
+    }
+    flow_metrics.record(&call_outside(rejected(), (443, None), 2));
+    let text = exposition.encode(ExpositionFormat::Classic).unwrap();
+    let time = |name| sample(&text, &format!("meshtracer_job_last_{name}_timestamp_seconds"), &[]).unwrap();
+    assert!(time("success") > time("failure"), "{text}");
+}
+
+#[test]
 fn another_outside_server_does_not_end_a_jobs_failure() {
     let call = |record, server| call_outside(record, server, 1);
     let (store, chat) = ((443, Some("store.example")), (443, Some("chat.example")));

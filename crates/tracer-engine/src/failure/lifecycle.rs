@@ -124,7 +124,8 @@ fn crashed(case: &Case<'_>) -> Option<Finding> {
     let is_refused = matches!(case.seen.sign, Sign::ConnectFailed(_))
         || case.clues.iter().any(|related| matches!(related.clue.kind, ClueKind::ConnectFailed(_)))
         || matches!(case.seen.sign, Sign::Answer(AnswerError::Response { head, .. }) if head.body == Some(ResponseBody::UpstreamConnectionFailure));
-    let since = case.seen.at.before(if is_refused { RESTART_TIME } else { find_delay(case) });
+    let delay = find_delay(case).min(case.seen.at.since(case.asked) + SLACK);
+    let since = case.seen.at.before(if is_refused { RESTART_TIME } else { delay });
     let (event, exit) = events(case, since)
         .take_while(|event| event.at <= case.until + PATIENCE + WATCH_DELAY)
         .find_map(|event| match &event.kind {

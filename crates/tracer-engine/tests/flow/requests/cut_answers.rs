@@ -45,14 +45,16 @@ fn each_sidecar_can_delay_the_end_of_a_cut_body() {
 
 #[test]
 fn a_crash_can_be_known_before_the_sidecars_end_the_body() {
-    let mut scene = Scene::new();
-    let (app, local) = scene.kept_alive_call();
-    scene.end(&local, FinSender::Peer, CUT);
-    let exits = vec![ContainerExit { container: "app".into(), code: 1, ..Default::default() }];
-    scene.change_pod(SECOND, SERVER, PodLifecycle { terminating: false, exits, initializing: None });
-    scene.lab.wire.advance(2 * SECOND);
-    scene.end(&app, FinSender::Peer, Dialogue { waited: Millis(2050), ..CUT });
-    assert_eq!(scene.only_failure(&[CLIENT]).verdict.reason, Some(Reason::ServerCrashed));
+    for (waited, reason) in [(2050, Reason::ServerCrashed), (100, Reason::AnswerCut)] {
+        let mut scene = Scene::new();
+        let (app, local) = scene.kept_alive_call();
+        scene.end(&local, FinSender::Peer, CUT);
+        let exits = vec![ContainerExit { container: "app".into(), code: 1, ..Default::default() }];
+        scene.change_pod(SECOND, SERVER, PodLifecycle { terminating: false, exits, initializing: None });
+        scene.lab.wire.advance(2 * SECOND);
+        scene.end(&app, FinSender::Peer, Dialogue { waited: Millis(waited), ..CUT });
+        assert_eq!(scene.only_failure(&[CLIENT]).verdict.reason, Some(reason));
+    }
 }
 
 #[test]

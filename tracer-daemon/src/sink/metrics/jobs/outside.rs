@@ -66,15 +66,15 @@ impl OutsideCall {
         Self { at: record.at, time, pod: pod.clone(), port: record.server.port, host }
     }
 
+    /// `calls` has the newest first.
     fn add_to(mut self, calls: &mut Vec<Self>) {
         if let Some(same) =
             calls.iter().position(|own| (&own.pod, own.port, &own.host) == (&self.pod, self.port, &self.host))
         {
             self.time = self.time.max(calls.remove(same).time);
-        } else if calls.len() == MAX_CALLS {
-            calls.remove(0);
         }
-        calls.push(self);
+        calls.insert(calls.partition_point(|own| own.time > self.time), self);
+        calls.truncate(MAX_CALLS);
     }
 
     /// Returns whether this failure remains, because the same run has only reached another server.
