@@ -215,6 +215,7 @@ impl FailureTracker {
         let misses = index.count_misses();
         let case = knowledge.case(&group.seen, group.first_payload.as_ref(), group.last);
         let finding = judge::judge(&case);
+        report::request_client(&case);
         let is_final = finding.as_ref().is_some_and(|finding| finding.is_final) && index.count_misses() == misses;
         let deadline = group.began + PATIENCE;
         if !is_final && !is_last && at < deadline {

@@ -382,7 +382,9 @@ impl Engine {
             {
                 true
             }
-            SocketChange::Connected { .. } | SocketChange::ConnectFailed { .. } => {
+            SocketChange::Connected { .. }
+            | SocketChange::ConnectFailed { .. }
+            | SocketChange::Found(Some(socket::History { client: socket::Direction::Sent, .. })) => {
                 self.index.need_destination(remote.ip, event.at)
             }
             SocketChange::Accepted { .. } => self.index.need_client(remote.ip, event.at),

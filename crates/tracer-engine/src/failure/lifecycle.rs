@@ -57,39 +57,62 @@ fn events<'c>(case: &'c Case<'_>, since: Ktime) -> impl DoubleEndedIterator<Item
     case.known.timeline.pod_events(since).filter(move |event| is_suspect(&event.pod))
 }
 
+/// Returns the events of the time in which the kubelet reports an exit that can have caused the failure.
+fn events_of_exit<'c>(case: &'c Case<'_>, is_refused: bool) -> impl Iterator<Item = &'c PodEvent> {
+    let delay = find_delay(case).min(case.seen.at.since(case.asked) + SLACK);
+    let since = case.seen.at.before(if is_refused { RESTART_TIME } else { delay });
+    events(case, since).take_while(|event| event.at <= case.until + PATIENCE + WATCH_DELAY)
+}
+
 fn clue_of<'a>(case: &Case<'a>, pod: &Pod) -> Option<Related<'a>> {
     breaks(case).into_iter().find(|related| related.server.is_some_and(|server| server.uid == pod.uid))
 }
 
 fn terminating_behind(case: &Case<'_>, writer: Option<Component>) -> Option<Finding> {
+    // A client that calls a deleted pod by its address needs to resolve the address again.
+    if case.called_pod.is_some() && case.known.index.pod_at(case.seen.server.ip, case.asked).is_none() {
+        return None;
+    }
+    let is_chosen = case.is_by_sidecar() && case.called_pod.is_none();
     let is_gone_before = |pod: &Pod| {
         let mut earlier =
             case.known.timeline.pod_events(Ktime(0)).take_while(|event| event.at + MAX_REMOVAL_DELAY < case.asked);
         earlier.any(|event| event.kind == PodEventKind::Gone && event.pod.uid == pod.uid)
     };
     let is_ending = |event: &&PodEvent| event.kind == PodEventKind::Terminating && event.at <= case.until + WATCH_DELAY;
-    let event = events(case, Ktime(0)).rev().filter(is_ending).find(|event| !is_gone_before(&event.pod))?;
+    let Some(event) = events(case, Ktime(0)).rev().filter(is_ending).find(|event| !is_gone_before(&event.pod)) else {
+        return find_unseen_deletion(case, writer).filter(|_| !is_chosen || lost_istiod(case, case.client).is_none());
+    };
     let (pod, clue) = (&event.pod, clue_of(case, &event.pod));
-    let is_chosen = case.is_by_sidecar() && case.called_pod.is_none();
     let is_late = case.asked.since(event.at) > MAX_REMOVAL_DELAY && case.seen.ending.is_none() && clue.is_some();
     if is_chosen && case.asked > event.at + WATCH_DELAY / 3 && (is_late || lost_istiod(case, case.client).is_some()) {
         return Some(out_of_date(case, Some(pod)).shown_by(clue));
     }
-    // A client that calls a deleted pod by its address needs to resolve the address again.
-    if case.called_pod.is_some() && case.known.index.pod_at(case.seen.server.ip, case.asked).is_none() {
-        return None;
-    }
-    let cause = first_to_exit(case, pod, clue, writer);
-    let ended_at =
-        if cause == Some(Cause::SidecarExitedFirst) { Component::DestinationProxy } else { Component::Application };
     let when = match case.seen.at.since(event.at) {
         Duration::ZERO => "at that moment".to_owned(),
         before => format!("{} before", Time(before)),
     };
+    Some(blame_deletion(case, pod, writer, format!("The deletion of pod {} began {when}.", pod.key)))
+}
+
+/// Finds a deletion whose start is not in the timeline: the pod was read later, or the event has expired. A pod can be
+/// stuck in that state for days, so it must also have ended with the failure.
+fn find_unseen_deletion(case: &Case<'_>, writer: Option<Component>) -> Option<Finding> {
+    let has_ended = |event: &&PodEvent| matches!(event.kind, PodEventKind::Exited(_) | PodEventKind::Gone);
+    let pod = &events_of_exit(case, false).filter(has_ended).find(|event| event.pod.is_terminating())?.pod;
+    let mut all = case.known.timeline.pod_events(Ktime(0));
+    let is_seen = all.any(|event| event.kind == PodEventKind::Terminating && event.pod.uid == pod.uid);
+    (!is_seen).then(|| blame_deletion(case, pod, writer, format!("Pod {} was being deleted.", pod.key)))
+}
+
+fn blame_deletion(case: &Case<'_>, pod: &Arc<Pod>, writer: Option<Component>, sentence: String) -> Finding {
+    let clue = clue_of(case, pod);
+    let cause = first_to_exit(case, pod, clue, writer);
+    let ended_at =
+        if cause == Some(Cause::SidecarExitedFirst) { Component::DestinationProxy } else { Component::Application };
     let finding = Finding::new(Reason::ServerTerminating, ended_at).cause(cause).at_pod(Some(pod)).shown_by(clue);
-    let finding =
-        finding.say(format!("The deletion of pod {} began {when}.", pod.key)).say(describe_shutdown(case, pod));
-    Some(Finding { is_inferred: clue.is_none() && case.called_pod.is_none(), ..finding })
+    let finding = finding.say(sentence).say(describe_shutdown(case, pod));
+    Finding { is_inferred: clue.is_none() && case.called_pod.is_none(), ..finding }
 }
 
 fn first_to_exit(case: &Case<'_>, pod: &Pod, clue: Option<Related<'_>>, writer: Option<Component>) -> Option<Cause> {
@@ -124,14 +147,10 @@ fn crashed(case: &Case<'_>) -> Option<Finding> {
     let is_refused = matches!(case.seen.sign, Sign::ConnectFailed(_))
         || case.clues.iter().any(|related| matches!(related.clue.kind, ClueKind::ConnectFailed(_)))
         || matches!(case.seen.sign, Sign::Answer(AnswerError::Response { head, .. }) if head.body == Some(ResponseBody::UpstreamConnectionFailure));
-    let delay = find_delay(case).min(case.seen.at.since(case.asked) + SLACK);
-    let since = case.seen.at.before(if is_refused { RESTART_TIME } else { delay });
-    let (event, exit) = events(case, since)
-        .take_while(|event| event.at <= case.until + PATIENCE + WATCH_DELAY)
-        .find_map(|event| match &event.kind {
-            PodEventKind::Exited(exit) if !event.pod.is_terminating() => Some((event, exit)),
-            _ => None,
-        })?;
+    let (event, exit) = events_of_exit(case, is_refused).find_map(|event| match &event.kind {
+        PodEventKind::Exited(exit) if !event.pod.is_terminating() => Some((event, exit)),
+        _ => None,
+    })?;
     let ended_at = if exit.is_proxy() { Component::DestinationProxy } else { Component::Application };
     let clue = clue_of(case, &event.pod);
     // ztunnel keeps listening in a pod whose containers have exited.

@@ -144,6 +144,18 @@ fn unreported_share(case: &Case<'_>, flows: &FlowTable, finding: &Finding) -> Op
     (count > 0 || seen.count == 0).then_some((client, flow, count))
 }
 
+/// Requests the pod that the record of a sidecar's local leg may name as its client. The facts about another node's pod
+/// can expire while its connection stays open.
+pub(super) fn request_client(Case { seen, known, .. }: &Case<'_>) {
+    if seen.vantage == Vantage::Local {
+        let all = known.clues.inbound_clients(seen.server.ip, seen.at.before(SLACK));
+        let mut remote = all.filter(|client| !client.is_on_this_node);
+        if let (Some(only), None) = (remote.next(), remote.next()) {
+            known.index.need_client(only.address.ip, seen.at);
+        }
+    }
+}
+
 pub(super) fn verdict(case: &Case<'_>, finding: &Finding) -> Verdict {
     let is_observed = finding.reason.is_some() && !finding.is_inferred;
     // The probes can read the answer of a sidecar to another pod only if it is plaintext.

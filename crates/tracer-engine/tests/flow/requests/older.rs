@@ -1,13 +1,13 @@
 //! Connections that are older than the daemon.
 
-use super::{CLIENT, PLAIN, SECOND, SERVER, Scene, VIP, candidates, count};
+use super::{CLIENT, PLAIN, SECOND, SERVER, Scene, UNANSWERED, VIP, candidates, count};
 use crate::lab::{Cluster, Lab, endpoint, flows};
 use crate::wire::{Connection, payloads};
-use tracer_engine::record::{EvidenceKind, FlowRecord};
+use tracer_engine::record::{Attribution, EvidenceKind, FlowRecord, Record};
 use tracer_engine::socket::{
     Answer, AnswerError, ConnectError, Direction, History, Payload, Protocol, ResponseBody, Socket, SocketChange,
 };
-use tracer_istio::mesh::facts::MtlsMode;
+use tracer_istio::mesh::facts::{ContainerExit, Fact, MtlsMode, PodLifecycle};
 use tracer_istio::net::CgroupId;
 use tracer_istio::verdict::{Basis, Class, Reason, Security};
 
@@ -50,6 +50,48 @@ fn a_used_connection_gets_the_class_of_its_route_and_shows_no_success() {
         assert_eq!((flow.verdict.class, flow.verdict.basis), (class, Basis::Predicted), "{flow:#?}");
         let is_no_success = flow.evidence.iter().any(|line| line.kind == EvidenceKind::NoSuccess);
         assert!(is_no_success || class == Class::Undetermined, "{flow:#?}");
+    }
+}
+
+#[test]
+fn only_the_server_of_a_found_connection_is_requested_at_once() {
+    for (client, to) in [(Direction::Sent, VIP), (Direction::Received, "10.244.1.20:40000")] {
+        let (scene, _) = find(MtlsMode::Strict, PLAIN, to, History { client, ..USED });
+        assert_eq!(scene.lab.first_requests(PLAIN).is_empty(), client == Direction::Received);
+    }
+}
+
+#[test]
+fn a_failure_waits_for_a_client_that_is_not_known() {
+    let mut scene = Scene::new();
+    let (_, local) = scene.kept_alive_call();
+    scene.lab.wire.advance(3600 * SECOND);
+    let failed = scene.lab.wire.now;
+    scene.answer(&local, &payloads::direct_response(500), false);
+    let mut engine = scene.lab.engine_on_demand(&[SERVER]);
+    let answer = |request: &_, at| if at < failed { Vec::new() } else { scene.lab.cluster.answer(request) };
+    let records = scene.lab.answer_requests(&mut engine, &[SERVER], answer);
+    let failure = records.iter().find_map(|own| if let Record::Failure(failure) = own { Some(failure) } else { None });
+    assert!(matches!(failure.unwrap().client.identity, Attribution::Pod(_)), "{failure:#?}");
+}
+
+#[test]
+fn a_deletion_that_began_before_the_daemon_explains_the_end_of_a_connection() {
+    for has_exited in [true, false] {
+        let mut scene = Scene::new();
+        for fact in &mut scene.lab.cluster.facts {
+            if let Fact::Pod(pod) = fact
+                && pod.key.to_string() == SERVER
+            {
+                pod.lifecycle = Some(PodLifecycle { terminating: true, exits: Vec::new(), initializing: None }.into());
+            }
+        }
+        let (app, local) = scene.kept_alive_call();
+        scene.lose_request_at_server(&app, &local, UNANSWERED);
+        let exits = Vec::from_iter(has_exited.then(|| ContainerExit { container: "app".into(), ..Default::default() }));
+        scene.change_pod(2 * SECOND, SERVER, PodLifecycle { terminating: true, exits, initializing: None });
+        let record = scene.only_failure(&[SERVER]);
+        assert_eq!(record.verdict.reason == Some(Reason::ServerTerminating), has_exited, "{record:#?}");
     }
 }
 
