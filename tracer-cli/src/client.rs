@@ -220,9 +220,13 @@ impl DaemonClient {
         request.report(fixes.as_ref(), cluster)
     }
 
-    /// Returns where the pods with these names run, or `None` if no daemon can tell, as older ones cannot.
-    pub(crate) async fn locate_pods(&self, names: Vec<NameQuery>) -> Option<PodPlaces> {
-        PodPlaces::from_line(&self.ask_any(&Request::Locate(names), MAX_ASKED_FOR_NAMES).await.ok()?).ok()
+    /// Returns where the pods with these names run, or `None` if the daemons are too old to know the request.
+    pub(crate) async fn locate_pods(&self, names: Vec<NameQuery>) -> Result<Option<PodPlaces>, String> {
+        match self.ask_any(&Request::Locate(names), MAX_ASKED_FOR_NAMES).await {
+            Ok(line) => PodPlaces::from_line(&line).map(Some).map_err(|error| describe_invalid_answer(&error)),
+            Err(error) if is_unknown_request(&error) => Ok(None),
+            Err(error) => Err(error.to_string()),
+        }
     }
 
     /// Returns the calls of these flows, in the same order.
@@ -274,13 +278,14 @@ impl DaemonClient {
         Fixes::from_line(&line).map_err(|error| describe_invalid_answer(&error))
     }
 
-    /// Returns the answer of the first daemon that gives one. It asks at most `limit` daemons.
+    /// Returns the answer of the first daemon that gives one. It asks at most `limit` running daemons.
     async fn ask_any(&self, request: &Request, limit: usize) -> Result<String, CommandError> {
         match self {
             Self::Local(socket) => request_line(socket, request).await,
             Self::AllNodes(nodes) => {
                 let mut answer = Err(CommandError::unavailable(anyhow!("no node has a running daemon")));
-                for member in nodes.fleet.members().await.map_err(fleet_error)?.iter().take(limit) {
+                let members = nodes.fleet.members().await.map_err(fleet_error)?;
+                for member in members.iter().filter(|member| member.not_running.is_none()).take(limit) {
                     answer = nodes.request_line(member, request).await;
                     if answer.is_ok() {
                         break;
@@ -407,6 +412,12 @@ fn parse_calls(answer: Result<String, CommandError>, count: usize) -> Vec<CallLo
 /// Returns whether a daemon answered, but refused the request.
 pub(crate) fn is_refusal(error: &CommandError) -> bool {
     matches!(error, CommandError::Unavailable(cause) if cause.is::<RefusedRequest>())
+}
+
+/// Returns whether a daemon could not parse the request. Every release begins that refusal with the same words.
+fn is_unknown_request(error: &CommandError) -> bool {
+    let CommandError::Unavailable(cause) = error else { return false };
+    cause.downcast_ref::<RefusedRequest>().is_some_and(|refused| refused.0.starts_with("invalid request"))
 }
 
 pub(crate) fn parse_status(line: &str) -> Result<Status, CommandError> {

@@ -243,8 +243,10 @@ async fn find_answer(
     });
     let places = match daemons.as_ref().filter(|_| is_first_search && !names.is_empty()) {
         Some(daemons) if needs_places || subject.can_be_service() || !has_failed => daemons.locate_pods(names).await,
-        _ => located.or(result.places.take()),
+        _ => Ok(located.or(result.places.take())),
     };
+    let unlocated = places.as_ref().err().map(|error| gaps::describe_unlocated(error));
+    let places = places.unwrap_or_default();
     // The record of a call to a pod's address may name no Service, or another one.
     if is_first_search && places.as_ref().is_some_and(|own| subject.add_selected_workloads(own, result.flows.matches()))
     {
@@ -266,6 +268,9 @@ async fn find_answer(
         journal_search::search_peers(journals, &subject, range, &mut result.state)?;
     }
     let mut coverage = gaps::find_coverage(&result, &answer, source, question);
+    if let Some(gap) = unlocated {
+        coverage.add_if(!has_failed, gap);
+    }
     coverage.extend(result.state.shed.find_gaps(|shed| subject.is_in(&shed.into())));
     coverage.extend(result.flows.gateways.find_gaps(subject.can_be_host() && answer.nodes.is_empty()));
     coverage.extend(gaps::find_open_outcome(&answer, &options.guard).or(found.gap));

@@ -30,7 +30,7 @@ pub(crate) async fn find_deleted_namespaces(
     for queries in queries.chunks(MAX_NAMES) {
         let queries = queries.to_vec();
         let places = match (daemons, source) {
-            (Some(daemons), _) => daemons.locate_pods(queries).await,
+            (Some(daemons), _) => daemons.locate_pods(queries).await.ok().flatten(),
             (None, RecordSource::Tape(paths)) => {
                 let paths = paths.clone();
                 tokio::task::spawn_blocking(move || ask_newest_tape(&paths, &queries)).await.ok().flatten()

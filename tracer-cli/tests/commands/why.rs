@@ -421,18 +421,24 @@ fn status() -> Value {
 }
 
 /// Simulates a daemon: the first connection gets the first of `answers`, the second connection the second, and so on.
-/// The thread returns the requests that it received.
+/// The thread returns these requests. Later ones are refused, as by a daemon that is too old to know them.
 fn serve(path: &Path, answers: Vec<String>) -> std::thread::JoinHandle<Vec<String>> {
     let listener = UnixListener::bind(path).unwrap();
     std::thread::spawn(move || {
-        let serve_one = |answer: String| {
+        let serve_one = move |answer: String| {
             let (stream, _) = listener.accept().unwrap();
             let mut request = String::new();
             BufReader::new(&stream).read_line(&mut request).unwrap();
             (&stream).write_all(answer.as_bytes()).unwrap();
             request.trim_end().to_owned()
         };
-        answers.into_iter().map(serve_one).collect()
+        let requests = answers.into_iter().map(&serve_one).collect();
+        std::thread::spawn(move || {
+            loop {
+                serve_one("{\"error\":\"invalid request\"}\n".to_owned());
+            }
+        });
+        requests
     })
 }
 

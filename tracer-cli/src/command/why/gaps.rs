@@ -80,6 +80,12 @@ pub(super) fn find_open_outcome(answer: &WhyAnswer, guard: &ClassGuard) -> Optio
         .filter(|_| !is_failed)
 }
 
+/// Returns the gap of a failed question for the subject's pods. Its answer shows the workloads behind a Service, the nodes
+/// that must be read, and the gateways that end TLS.
+pub(super) fn describe_unlocated(error: &str) -> Gap {
+    Gap::new(GapKind::Facts, format!("cannot find the subject's pods: {error}")).with_remedy("ask again")
+}
+
 /// Returns the failures that the probes cannot see.
 pub(super) fn blind_spots(reads_dns: bool) -> Vec<Limitation> {
     let dns = if reads_dns { "encrypted DNS, and look-ups of other records than addresses" } else { "DNS look-ups" };

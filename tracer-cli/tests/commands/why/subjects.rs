@@ -92,6 +92,32 @@ fn an_idle_workload_is_all_clear_if_a_daemon_knows_it_and_has_watched_it() {
 }
 
 #[test]
+fn working_flows_are_all_clear_only_if_the_daemon_has_answered_about_their_pods() {
+    let places = |tls_gateways: &[&str]| {
+        json!({"namespaces": ["shop"], "has_services": false, "nodes": ["n1"], "client_nodes": [],
+               "tls_gateways": tls_gateways})
+    };
+    for (located, gap) in [
+        (join_lines(&[places(&[]).to_string()]), None),
+        (join_lines(&[places(&["shop/web"]).to_string()]), Some("gateway-tls")),
+        (join_lines(&[json!({"error": "invalid request: unknown variant `locate`"}).to_string()]), None),
+        (join_lines(&[json!({"error": "the daemon is stopping"}).to_string()]), Some("facts")),
+        ("{\"nodes\":\n".to_owned(), Some("facts")),
+        (String::new(), Some("facts")),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("flows.sock");
+        let records = join_lines(&[status().to_string(), record(&Flow { second: 5, ..ROUTED }), lost(9, 0, 0)]);
+        let server = serve(&path, vec![records, join_lines(&[lost(9, 0, 0)]), located]);
+        let args = ["shop/web", "-o", "json", "--fail-on", "rejected", "--since", "2026-11-23T10:00:01Z", "--socket"];
+        let output = command(&args).arg(&path).output().unwrap();
+        assert!(server.join().unwrap()[2].contains("locate"));
+        let answer = answer(&output);
+        assert_eq!((answer["gaps"][0]["code"].as_str(), output.status.success()), (gap, gap.is_none()), "{answer}");
+    }
+}
+
+#[test]
 fn searches_again_for_the_workloads_that_a_daemon_has_behind_a_service() {
     let places = json!({"namespaces": ["shop"], "has_services": true, "selected_workloads": ["shop/web"],
                         "nodes": ["n1"], "client_nodes": []});
