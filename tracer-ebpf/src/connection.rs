@@ -53,7 +53,7 @@ pub fn report_connect(socket: &mut TrackedSocket, entry: Entry, sk: Sock, tcp: T
     sk.read_addresses(tcp.local_port(), &mut socket.info);
     let flags = if socket.mark_open(at, tcp) { connect_flags::HANDSHAKE } else { 0 };
     let (client_isn, server_isn) = (tcp.snd_una().wrapping_sub(1), tcp.rcv_nxt().wrapping_sub(1));
-    socket.has_local_peer = u16::from(scope::find_syn(client_isn) & syn::HEARD != 0);
+    socket.has_local_peer = u8::from(scope::find_syn(client_isn) & syn::HEARD != 0);
     // The server's socket opens next, and is quiet if this one is.
     scope::note_sent_syn(client_isn, socket.is_quiet);
     if socket.is_quiet != 0 {
@@ -107,7 +107,7 @@ pub fn report_accept(socket: &mut TrackedSocket, entry: Entry, tcp: TcpSock) {
 #[inline(always)]
 fn charge_accept(socket: &mut TrackedSocket, client_isn: u32, at: u64) {
     let client = scope::find_syn(client_isn);
-    (socket.from_listener, socket.has_local_peer) = (1, u16::from(client & syn::SENT != 0));
+    (socket.from_listener, socket.has_local_peer) = (1, u8::from(client & syn::SENT != 0));
     if client & syn::SENT == 0 {
         budget::charge_connection(socket, at);
     } else {

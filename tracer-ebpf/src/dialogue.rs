@@ -61,6 +61,8 @@ pub fn follow_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: 
         }
         if socket.opened == 0 && socket.dialogue.protocol != protocol::UNKNOWN {
             older::report_older(socket);
+        } else if socket.opened == 0 && begins_turn {
+            older::detect_websocket(ctx.skb.skb, socket, segment.offset, segment.length);
         }
     }
     if socket.dialogue.protocol >= protocol::HTTP1 {

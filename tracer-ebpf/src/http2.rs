@@ -26,7 +26,7 @@ pub const PREFACE_LENGTH: u32 = 24;
 /// HPACK's reference to `:status: 200`.
 const STATUS_OK: u8 = 0x88;
 /// A message of gRPC begins with a flag and four bytes of length.
-const MESSAGE_PREFIX: u32 = 5;
+pub const MESSAGE_PREFIX: u32 = 5;
 const ENHANCE_YOUR_CALM: u32 = 11;
 
 /// The recent streams, by a hash of their socket and number. An entry has a tag, the bits below, and

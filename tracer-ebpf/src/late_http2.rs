@@ -8,7 +8,7 @@ use tracer_common::dialogue::frame::{
 use tracer_common::dialogue::protocol;
 use tracer_common::direction::{RECEIVED, SENT};
 
-use crate::http2::PREFACE_LENGTH;
+use crate::http2::{MESSAGE_PREFIX, PREFACE_LENGTH};
 use crate::http2_frame::{FRAME_HEADER, Frame};
 use crate::kernel_structs::is_accepted_at;
 use crate::live_sockets::{TrackedSocket, argument};
@@ -53,7 +53,8 @@ pub extern "C" fn detect_late_http2(
 const _: () = assert!(SENT == 0 && RECEIVED == 1);
 
 /// Returns whether the payload is one frame, or begins with two. Lengths and small numbers in a binary protocol such as
-/// Kafka's can look like frames without flags, so one of two frames must be HEADERS or PING, or both a reset.
+/// Kafka's can look like frames without flags, so one of two frames must be HEADERS or PING, or both a reset, or the
+/// first a message of gRPC.
 #[inline(always)]
 fn begins_with_frames(ctx: &SkBuffContext, offset: u32, length: u32) -> bool {
     let is_distinct = |frame: Frame| matches!(frame.kind, HEADERS | PING);
@@ -63,15 +64,27 @@ fn begins_with_frames(ctx: &SkBuffContext, offset: u32, length: u32) -> bool {
         let is_reset = first.kind == RST_STREAM
             && first.stream & 1 == 1
             && read_words(ctx, offset + FRAME_HEADER, 4).is_some_and(|[code, _]| code as u32 != 0);
-        let can_be_alone = is_distinct(first) || is_reset || first.kind == WINDOW_UPDATE;
+        let is_message = first.kind == DATA && is_one_message(ctx, offset + FRAME_HEADER, first.length);
+        let can_be_alone = is_distinct(first) || is_message || is_reset || first.kind == WINDOW_UPDATE;
         if end == length {
             return can_be_alone;
         }
         read_usual_frame(ctx, offset + end).is_some_and(|second| match first.kind {
+            DATA if is_message => true,
             DATA => second.kind == HEADERS && second.stream == first.stream && second.flags & END_STREAM != 0,
             _ => can_be_alone && (is_distinct(first) || is_distinct(second) || is_reset && second.kind == RST_STREAM),
         })
     })
+}
+
+/// Returns whether these bytes are exactly one message of gRPC that is not empty.
+#[inline(always)]
+fn is_one_message(ctx: &SkBuffContext, at: u32, length: u32) -> bool {
+    length > MESSAGE_PREFIX
+        && read_words(ctx, at, MESSAGE_PREFIX).is_some_and(|[word, _]| {
+            let prefix = u64::from_be(word);
+            prefix >> 56 <= 1 && (prefix >> 24) as u32 == length - MESSAGE_PREFIX
+        })
 }
 
 /// Reads a frame header whose length, flags and stream fit its type.

@@ -101,7 +101,9 @@ pub struct TrackedSocket {
     /// `DEFERRED` and the bits of `close_flags`, if the event of the close is still to come.
     pub close_flags: u32,
     /// 1 if the probes have seen the handshake at the other socket too.
-    pub has_local_peer: u16,
+    pub has_local_peer: u8,
+    /// For how many further turns of its client an older socket counts as a WebSocket.
+    pub websocket_turns: u8,
     /// The errno that the kernel has reported to the application during the connect, or 0.
     pub connect_error: u16,
 }
@@ -162,6 +164,7 @@ pub struct Watch {
     pub reported_at: u32,
     /// The time at which the current epoch of HTTP/2 requests began. Its lowest bit is the epoch's index. A scan starts a
     /// new epoch when all requests of the last one have their answer, so the last epoch's requests are at least this old.
+    /// While the protocol is unknown, this is the time at which that was last reported, or 0.
     pub epoch: u32,
 }
 

@@ -2,7 +2,7 @@
 //! while the server does not read them.
 //!
 //! A connection that hangs has no packets. So the daemon runs a scan of the tracked sockets every two seconds. The scan also
-//! reports the closes that are late (`closing`).
+//! reports the closes that are late (`closing`), and older connections that cannot be read.
 
 use core::ffi::c_void;
 use core::ptr::read_volatile;
@@ -19,7 +19,7 @@ use crate::answers::{excess, open_requests, ticks_since, to_ticks};
 use crate::kernel_structs::read_progress;
 use crate::live_sockets::{self, BUSY, PayloadReader, TrackedSocket};
 use crate::ring::{self, EventContext};
-use crate::{budget, closing, is_idle, socket_scan};
+use crate::{budget, closing, is_idle, older, socket_scan};
 
 // All times are in ticks, of 1.05 ms.
 /// A client that leaves sooner has not waited. Without HTTP, it may expect no answer, so it must wait longer.
@@ -183,6 +183,9 @@ extern "C" fn check_wait(_: *const c_void, _: *const c_void, socket: &mut Tracke
         return 0;
     }
     let now = scan.now;
+    if older::is_unrecognized(socket) {
+        report_unrecognized(socket, now);
+    }
     let (mut requests, mut waited) = find_waiting(socket, now);
     if socket.dialogue.protocol == protocol::HTTP2 && !is_server(socket) {
         let (old, age) = find_old_streams(socket, now);
@@ -210,6 +213,18 @@ extern "C" fn check_wait(_: *const c_void, _: *const c_void, socket: &mut Tracke
         }
     }
     0
+}
+
+/// Reports an unrecognized socket for as long as it is in use. That is no failure, so it takes nothing of the budget.
+#[inline(always)]
+fn report_unrecognized(socket: &mut TrackedSocket, now: u32) {
+    let reported_at = socket.reader.watch.epoch;
+    let since_report = if reported_at == 0 { u32::MAX } else { ticks_since(reported_at, now) };
+    let is_in_use = ticks_since(socket.dialogue.spoke_at, now) < since_report;
+    if is_in_use && since_report >= REPORT_INTERVAL && !budget::is_ring_tight() {
+        socket.reader.watch.epoch = now;
+        emit(socket, wait_stage::UNRECOGNIZED, 0, 0, reading::UNKNOWN);
+    }
 }
 
 /// Returns for how long the server's process has not read its socket, if that is long.

@@ -233,8 +233,8 @@ pub struct RepeatedFlows {
 /// How a request failed.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Failure {
-    /// Set if no request is known to have failed, but one may have: `grpc-status` or `long-wait` (`docs/gaps.md`). The
-    /// record then has the class and reason of its flow, and counts no request.
+    /// Set if no request is known to have failed, but one may have: `grpc-status`, `unread-connection` or `long-wait`
+    /// (`docs/gaps.md`). The record then has the class and reason of its flow, and counts no request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gap: Option<Code>,
     /// The HTTP status that the client got. Null if the connection or the stream ended without one, and for an error of

@@ -179,6 +179,8 @@ pub mod wait_stage {
     pub const STILL_WAITING: u8 = 1;
     pub const GIVEN_UP: u8 = 2;
     pub const ANSWERED: u8 = 3;
+    /// No wait: an older connection is in use, and its payload shows no known protocol.
+    pub const UNRECOGNIZED: u8 = 4;
 }
 
 /// Values of `WaitBody::reading`: whether the process that owns a server's socket has read the request.

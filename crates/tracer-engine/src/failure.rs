@@ -29,6 +29,7 @@ mod relay_header;
 mod report;
 mod sign;
 mod unread_reply;
+mod unrecognized;
 mod unseen_hop;
 
 use crate::classify::Classification;
@@ -157,6 +158,7 @@ impl FailureTracker {
         };
         let timeout = is_of_gateway.then(|| Sighting::of_timeout(event, view, || self.gateways.timeouts(index)));
         let seen = timeout.flatten().or_else(|| Sighting::of(event, view, self.disguises));
+        let seen = seen.or_else(|| unrecognized::find_gap(index, event, view));
         let not_tls = || Sighting { is_first: true, ..Sighting::new(event, view, Sign::NotTls) };
         let seen =
             seen.or_else(|| (is_plaintext_answer && view.is_primary && view.role != SocketRole::Proxy).then(not_tls));
@@ -169,7 +171,7 @@ impl FailureTracker {
             self.patience.note_close(event.socket.cookie);
         }
         let Some(mut seen) = seen.filter(|_| !is_counted) else { return };
-        if matches!(seen.sign, Sign::Unknown(_)) && !self.patience.is_gap_due(&seen) {
+        if matches!(seen.sign, Sign::Unknown(gap) if !self.patience.is_gap_due(&seen, gap)) {
             return;
         }
         if view.role == SocketRole::Capture && seen.sign != Sign::StateLost {
@@ -224,8 +226,8 @@ impl FailureTracker {
             return None;
         }
         let finding = finding?;
-        let is_new_gap = finding.gap.is_some() && matches!(group.seen.sign, Sign::Answer(_));
+        let new_gap = finding.gap.filter(|_| matches!(group.seen.sign, Sign::Answer(_)));
         let record = report::failure_record(&case, flows, &group, finding);
-        record.filter(|_| !is_new_gap || self.patience.is_gap_due(&group.seen))
+        record.filter(|_| new_gap.is_none_or(|gap| self.patience.is_gap_due(&group.seen, gap)))
     }
 }

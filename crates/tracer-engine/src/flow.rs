@@ -355,6 +355,7 @@ impl FlowTable {
             SocketChange::FirstBytes { .. }
             | SocketChange::Answered(_)
             | SocketChange::StatusUnknown
+            | SocketChange::Unrecognized { .. }
             | SocketChange::Waited(_)
             | SocketChange::Stalled(_)
             | SocketChange::Closed(_)

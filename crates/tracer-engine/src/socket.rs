@@ -151,6 +151,11 @@ pub enum SocketChange {
     Answered(Answer),
     /// An HTTP/2 answer may be an error, but its status is in a part of HPACK's table that was not seen.
     StatusUnknown,
+    /// Both sides of an older connection speak, and show neither HTTP, TLS nor WebSocket. It repeats every 20 seconds
+    /// while the connection is in use. `client` is the direction of the client's payload.
+    Unrecognized {
+        client: Direction,
+    },
     Waited(Wait),
     /// The socket hangs. The event repeats at each further retransmission.
     Stalled(Stall),

@@ -66,6 +66,7 @@ gap_kinds! {
     GatewayTls = "gateway-tls": NotSeen "A gateway's answers are inside the client's TLS." "ask `mesh-tracer explain --to URL`, or see the gateway's access log";
     GatewayHost = "gateway-host": NotSeen "Calls failed at a gateway, and their records do not show each host." "ask `mesh-tracer why` about the gateway";
     GrpcStatus = "grpc-status": NotSeen "A status of HTTP/2 or gRPC is in a part of HPACK's table that was not seen, as on a connection that is older than the daemon." "see the client's log, or let it connect again";
+    UnreadConnection = "unread-connection": NotSeen "A connection to an HTTP port is older than the daemon and in use, but its payload was not recognized." "see the client's log, or let it connect again";
     LongWait = "long-wait": NotSeen "A request has waited for minutes. A long poll and a hang in the application look the same." "check whether the client expects to wait so long";
     DnsLookups = "dns-lookups": NotSeen "A daemon did not read the DNS look-ups of pods, or not all of them." "upgrade it, and run it without `--dns off`";
     OpenConnections = "open-connections": NotSeen "A connection may be older than the records." "restart its client after the change";

@@ -116,9 +116,9 @@ impl Decoder {
                 (_, Some(change)) => change,
                 (_, None) => return Ok(None),
             },
-            EventKind::Wait => SocketChange::Waited(
-                dialogue::decode_wait(&body, at).ok_or(DecodeError::Body { kind, length: bytes.len() })?,
-            ),
+            EventKind::Wait => {
+                dialogue::decode_wait(&body, at).ok_or(DecodeError::Body { kind, length: bytes.len() })?
+            }
             EventKind::Stall => SocketChange::Stalled(dialogue::decode_stall(&body, at)),
             EventKind::Open if body.u32(offset_of!(OpenBody, state)) == TCP_LISTEN => SocketChange::Listening,
             EventKind::Open => SocketChange::Found(dialogue::decode_history(&body)),

@@ -82,9 +82,9 @@ pub(crate) fn find_complete_since(
 ) -> Option<Timestamp> {
     use GapKind::{
         EventsLost, FirstBytes, GrpcStatus, HookOff, LaterRequests, LinesSkipped, Node, NotReady, RecordsLost,
-        SocketsUntracked, Status,
+        SocketsUntracked, Status, UnreadConnection,
     };
-    const HIDING: [GapKind; 11] = [
+    const HIDING: [GapKind; 12] = [
         EventsLost,
         FirstBytes,
         GrpcStatus,
@@ -96,6 +96,7 @@ pub(crate) fn find_complete_since(
         RecordsLost,
         SocketsUntracked,
         Status,
+        UnreadConnection,
     ];
     let mut coverage = Coverage::new(None);
     state.cover(source, question, false, &mut coverage);

@@ -37,6 +37,10 @@ impl RecordedGaps {
                     "statuses of {servers} cannot be read: their connection is older than the daemon, or it missed a \
                      part of it"
                 ),
+                GapKind::UnreadConnection => format!(
+                    "answers of {servers} cannot be read: their connection is older than the daemon, and was not \
+                     recognized as HTTP"
+                ),
                 GapKind::LongWait => {
                     format!("a request to {servers} has had no answer for minutes: a long poll, or a hang")
                 }

@@ -81,7 +81,13 @@ fn terminating_behind(case: &Case<'_>, writer: Option<Component>) -> Option<Find
     };
     let is_ending = |event: &&PodEvent| event.kind == PodEventKind::Terminating && event.at <= case.until + WATCH_DELAY;
     let Some(event) = events(case, Ktime(0)).rev().filter(is_ending).find(|event| !is_gone_before(&event.pod)) else {
-        return find_unseen_deletion(case, writer).filter(|_| !is_chosen || lost_istiod(case, case.client).is_none());
+        let pod = find_unseen_deletion(case)?;
+        let (clue, outdated) = (clue_of(case, pod), lost_istiod(case, case.client).filter(|_| is_chosen));
+        // Only a connect shows that the proxy still chooses the pod. An open connection can be older than the deletion.
+        if outdated.is_some() && clue.is_some_and(|related| matches!(related.clue.kind, ClueKind::ConnectFailed(_))) {
+            return Some(out_of_date(case, Some(pod)).shown_by(clue));
+        }
+        return Some(blame_deletion(case, pod, writer, format!("Pod {} was being deleted.", pod.key)).say(outdated));
     };
     let (pod, clue) = (&event.pod, clue_of(case, &event.pod));
     let is_late = case.asked.since(event.at) > MAX_REMOVAL_DELAY && case.seen.ending.is_none() && clue.is_some();
@@ -97,12 +103,14 @@ fn terminating_behind(case: &Case<'_>, writer: Option<Component>) -> Option<Find
 
 /// Finds a deletion whose start is not in the timeline: the pod was read later, or the event has expired. A pod can be
 /// stuck in that state for days, so it must also have ended with the failure.
-fn find_unseen_deletion(case: &Case<'_>, writer: Option<Component>) -> Option<Finding> {
+fn find_unseen_deletion<'c>(case: &'c Case<'_>) -> Option<&'c Arc<Pod>> {
     let has_ended = |event: &&PodEvent| matches!(event.kind, PodEventKind::Exited(_) | PodEventKind::Gone);
-    let pod = &events_of_exit(case, false).filter(has_ended).find(|event| event.pod.is_terminating())?.pod;
-    let mut all = case.known.timeline.pod_events(Ktime(0));
-    let is_seen = all.any(|event| event.kind == PodEventKind::Terminating && event.pod.uid == pod.uid);
-    (!is_seen).then(|| blame_deletion(case, pod, writer, format!("Pod {} was being deleted.", pod.key)))
+    let is_seen = |pod: &Pod| {
+        let mut all = case.known.timeline.pod_events(Ktime(0));
+        all.any(|event| event.kind == PodEventKind::Terminating && event.pod.uid == pod.uid)
+    };
+    let mut ended = events_of_exit(case, false).filter(has_ended).map(|event| &event.pod);
+    ended.find(|pod| pod.is_terminating() && !is_seen(pod))
 }
 
 fn blame_deletion(case: &Case<'_>, pod: &Arc<Pod>, writer: Option<Component>, sentence: String) -> Finding {

@@ -5,9 +5,11 @@ use super::hanging::HangingSockets;
 use super::sign::{Sighting, Sign, Unanswered};
 use crate::socket::Protocol;
 use rustc_hash::FxHashMap;
+use smallvec::SmallVec;
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
+use tracer_istio::gap::GapKind;
 use tracer_istio::net::{Cookie, Endpoint, Ktime, NetNs};
 
 #[derive(Debug, Default)]
@@ -27,7 +29,8 @@ struct WaitHistory {
     longest_answer: Option<(Duration, Ktime)>,
     /// Until when each further request that is given up has failed.
     failing_until: Ktime,
-    gap_reported: Option<Ktime>,
+    /// When each kind of gap got its last record.
+    gaps_reported: SmallVec<[(GapKind, Ktime); 1]>,
 }
 
 /// The requests that a client gave up at one moment, after the same wait.
@@ -121,11 +124,12 @@ impl PatienceTable {
     }
 
     /// Returns whether a gap of this client and address needs a new record.
-    pub(super) fn is_gap_due(&mut self, seen: &Sighting) -> bool {
+    pub(super) fn is_gap_due(&mut self, seen: &Sighting, gap: GapKind) -> bool {
         let Some(history) = self.history(seen) else { return true };
-        let is_due = history.gap_reported.is_none_or(|at| seen.at.since(at) >= GAP_INTERVAL);
+        history.gaps_reported.retain(|(_, at)| seen.at.since(*at) < GAP_INTERVAL);
+        let is_due = history.gaps_reported.iter().all(|(reported, _)| *reported != gap);
         if is_due {
-            history.gap_reported = Some(seen.at);
+            history.gaps_reported.push((gap, seen.at));
         }
         is_due
     }

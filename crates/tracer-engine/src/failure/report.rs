@@ -301,6 +301,7 @@ fn describe_sign(seen: &Sighting, written_by: Option<Component>) -> String {
             format!("a gRPC answer without a message{from}{after}, whose status cannot be read")
         }
         Sign::Unknown(GapKind::GrpcStatus) => "an answer whose status cannot be read".to_owned(),
+        Sign::Unknown(GapKind::UnreadConnection) => "answers that were not recognized as HTTP".to_owned(),
         Sign::Unanswered(Unanswered::Hanging) | Sign::Unknown(_) => format!("no answer yet{after}"),
         Sign::Unanswered(_) => format!("no answer, and gave up{after}"),
         Sign::Answer(AnswerError::GoAway(code)) => format!("GOAWAY with error code {code}"),

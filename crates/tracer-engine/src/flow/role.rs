@@ -191,6 +191,7 @@ pub(super) fn side_of_adopted(socket: &Socket, change: &SocketChange, proxy: Opt
         SocketChange::Answered(answer) if answer.direction == Direction::Received => Some(Direction::Sent),
         SocketChange::Answered(_) => Some(Direction::Received),
         SocketChange::Found(history) => history.map(|history| history.client),
+        SocketChange::Unrecognized { client } => Some(*client),
         SocketChange::Closed(close) => close.dialogue.and_then(|dialogue| dialogue.client),
         _ => None,
     };

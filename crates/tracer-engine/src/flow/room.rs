@@ -83,8 +83,11 @@ impl FlowTable {
                 let is_cut = close.dialogue.is_some_and(|own| own.open_requests > 0 || own.unfinished.is_some());
                 counts.other_failures = (is_cut || close.reset.is_some() || close.unread || close.timed_out).into();
             }
-            SocketChange::FirstBytes { .. } | SocketChange::Found(_) | SocketChange::Listening | SocketChange::Gone => {
-            }
+            SocketChange::FirstBytes { .. }
+            | SocketChange::Unrecognized { .. }
+            | SocketChange::Found(_)
+            | SocketChange::Listening
+            | SocketChange::Gone => {}
         }
         if super::is_end(change) {
             self.sockets.remove(&socket.cookie);

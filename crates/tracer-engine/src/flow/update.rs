@@ -62,6 +62,7 @@ impl FlowTable {
             | SocketChange::Listening
             | SocketChange::Answered(_)
             | SocketChange::StatusUnknown
+            | SocketChange::Unrecognized { .. }
             | SocketChange::Waited(_)
             | SocketChange::Stalled(_) => {}
             SocketChange::ConnectFailed { since, error, client_isn: _ } => {

@@ -111,6 +111,7 @@ fn delayed(event: &SocketEvent, by: Duration) -> SocketEvent {
         | SocketChange::Listening
         | SocketChange::Answered(_)
         | SocketChange::StatusUnknown
+        | SocketChange::Unrecognized { .. }
         | SocketChange::Waited(_)
         | SocketChange::Stalled(_)
         | SocketChange::Gone => {}
@@ -269,6 +270,8 @@ fn change() -> impl Strategy<Value = SocketChange> {
         close().prop_map(SocketChange::Closed),
         answer().prop_map(SocketChange::Answered),
         Just(SocketChange::StatusUnknown),
+        prop_oneof![Just(Direction::Sent), Just(Direction::Received)]
+            .prop_map(|client| SocketChange::Unrecognized { client }),
         (0usize..4, 0u16..3, millis(), any::<Option<bool>>(), dialogue()).prop_map(
             |(stage, requests, waited, is_read, dialogue)| {
                 let stage =

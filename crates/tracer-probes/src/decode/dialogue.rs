@@ -55,15 +55,18 @@ pub(super) fn decode_answer(
     Ok((answer, connections.read(at, socket, piece)))
 }
 
-pub(super) fn decode_wait(body: &WireBytes<'_>, at: Ktime) -> Option<Wait> {
-    Some(Wait {
-        stage: match body.u8(offset_of!(WaitBody, stage)) {
-            wait_stage::WAITING => WaitStage::Waiting,
-            wait_stage::STILL_WAITING => WaitStage::StillWaiting,
-            wait_stage::GIVEN_UP => WaitStage::GivenUp,
-            wait_stage::ANSWERED => WaitStage::Answered,
-            _ => return None,
-        },
+pub(super) fn decode_wait(body: &WireBytes<'_>, at: Ktime) -> Option<SocketChange> {
+    let dialogue = decode_dialogue(body, offset_of!(WaitBody, dialogue), at)?;
+    let stage = match body.u8(offset_of!(WaitBody, stage)) {
+        wait_stage::WAITING => WaitStage::Waiting,
+        wait_stage::STILL_WAITING => WaitStage::StillWaiting,
+        wait_stage::GIVEN_UP => WaitStage::GivenUp,
+        wait_stage::ANSWERED => WaitStage::Answered,
+        wait_stage::UNRECOGNIZED => return dialogue.client.map(|client| SocketChange::Unrecognized { client }),
+        _ => return None,
+    };
+    Some(SocketChange::Waited(Wait {
+        stage,
         requests: body.u16(offset_of!(WaitBody, requests)),
         waited: millis(body.u32(offset_of!(WaitBody, waited))),
         is_read: match body.u8(offset_of!(WaitBody, reading)) {
@@ -71,8 +74,8 @@ pub(super) fn decode_wait(body: &WireBytes<'_>, at: Ktime) -> Option<Wait> {
             reading::UNREAD => Some(false),
             _ => None,
         },
-        dialogue: decode_dialogue(body, offset_of!(WaitBody, dialogue), at)?,
-    })
+        dialogue,
+    }))
 }
 
 pub(super) fn decode_stall(body: &WireBytes<'_>, at: Ktime) -> Stall {

@@ -161,6 +161,9 @@ enum SocketChange {
     },
     Answered(Answer),
     StatusUnknown,
+    Unrecognized {
+        client: Direction,
+    },
     Waited(Wait),
     Stalled(Stall),
     Closed(Close),
@@ -349,6 +352,7 @@ impl From<&socket::SocketChange> for SocketChange {
             }
             socket::SocketChange::Answered(answer) => Self::Answered((*answer).into()),
             socket::SocketChange::StatusUnknown => Self::StatusUnknown,
+            socket::SocketChange::Unrecognized { client } => Self::Unrecognized { client: (*client).into() },
             socket::SocketChange::Waited(wait) => Self::Waited((*wait).into()),
             socket::SocketChange::Stalled(stall) => Self::Stalled((*stall).into()),
             socket::SocketChange::Closed(close) => Self::Closed((*close).into()),
@@ -377,6 +381,7 @@ impl From<SocketChange> for socket::SocketChange {
             }
             SocketChange::Answered(answer) => Self::Answered(answer.into()),
             SocketChange::StatusUnknown => Self::StatusUnknown,
+            SocketChange::Unrecognized { client } => Self::Unrecognized { client: client.into() },
             SocketChange::Waited(wait) => Self::Waited(wait.into()),
             SocketChange::Stalled(stall) => Self::Stalled(stall.into()),
             SocketChange::Closed(close) => Self::Closed(close.into()),

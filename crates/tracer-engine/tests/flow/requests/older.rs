@@ -1,14 +1,17 @@
 //! Connections that are older than the daemon.
 
-use super::{CLIENT, PLAIN, SECOND, SERVER, Scene, UNANSWERED, VIP, candidates, count};
+use super::{CLIENT, PLAIN, SECOND, SERVER, Scene, UNANSWERED, VIP, candidates, count, details};
 use crate::lab::{Cluster, Lab, endpoint, flows};
 use crate::wire::{Connection, payloads};
+use std::cell::Cell;
+use tracer_engine::Input;
 use tracer_engine::record::{Attribution, EvidenceKind, FlowRecord, Record};
 use tracer_engine::socket::{
     Answer, AnswerError, ConnectError, Direction, History, Payload, Protocol, ResponseBody, Socket, SocketChange,
 };
-use tracer_istio::mesh::facts::{ContainerExit, Fact, MtlsMode, PodLifecycle};
-use tracer_istio::net::CgroupId;
+use tracer_istio::gap::GapKind;
+use tracer_istio::mesh::facts::{ContainerExit, Delta, Fact, MtlsMode, Node, PodLifecycle};
+use tracer_istio::net::{CgroupId, Ktime};
 use tracer_istio::verdict::{Basis, Class, Reason, Security};
 
 const USED: History = History { client: Direction::Sent, protocol: None, has_sent: true, has_received: true };
@@ -54,6 +57,75 @@ fn a_used_connection_gets_the_class_of_its_route_and_shows_no_success() {
 }
 
 #[test]
+fn an_unrecognized_connection_is_a_gap_only_on_an_http_port() {
+    for (client, to, is_gap) in [
+        (CLIENT, VIP, true),
+        (PLAIN, "10.244.1.20:8080", true),
+        (CLIENT, "10.244.1.20:9090", true),
+        (CLIENT, "10.96.0.5:50051", false),
+        (PLAIN, "10.244.1.20:80", false),
+        (CLIENT, "203.0.113.9:80", false),
+    ] {
+        let (mut scene, connection) = find(MtlsMode::Permissive, client, to, USED);
+        for _ in 0..2 {
+            scene.lab.wire.advance(20 * SECOND);
+            scene.emit(connection.client, SocketChange::Unrecognized { client: Direction::Sent });
+        }
+        let records = scene.records(&[CLIENT, PLAIN, SERVER]);
+        let failures = records.iter().filter_map(|record| match record {
+            Record::Failure(record) => Some((record.failure.as_ref()?.gap, count(record), record.verdict.class)),
+            _ => None,
+        });
+        let failures: Vec<_> = failures.map(|(gap, count, class)| (gap, count, class == Class::Rejected)).collect();
+        let expected = vec![(Some(GapKind::UnreadConnection), 0, false); if is_gap { 2 } else { 0 }];
+        assert_eq!(failures, expected, "{client} -> {to}");
+    }
+}
+
+#[test]
+fn an_unrecognized_connection_requests_no_further_facts() {
+    let count_requests = |to: &str, reports: u32| {
+        let (mut scene, connection) = find(MtlsMode::Strict, PLAIN, to, USED);
+        for _ in 0..reports {
+            scene.lab.wire.advance(20 * SECOND);
+            scene.emit(connection.client, SocketChange::Unrecognized { client: Direction::Sent });
+        }
+        // Without pod CIDRs, any private address can be a pod's.
+        let (mut engine, requests) = (scene.lab.engine_on_demand(&[PLAIN]), Cell::new(0));
+        let node = Node {
+            name: "other".into(),
+            addresses: [endpoint("10.99.0.2:1").ip].into_iter().collect(),
+            pod_cidrs: [].into_iter().collect(),
+            kubelet_minor: None,
+        };
+        engine.handle(Input::Facts { at: Ktime(1), delta: Delta::Upsert(Box::new(Fact::Node(node))) }, &mut |_| {});
+        scene.lab.answer_requests(&mut engine, &[PLAIN], |request, _| {
+            requests.set(requests.get() + 1);
+            scene.lab.cluster.answer(request)
+        });
+        requests.get() + engine.index().take_requests().len()
+    };
+    for to in ["10.99.0.7:5432", "10.99.0.2:5432"] {
+        assert_eq!(count_requests(to, 100), count_requests(to, 0), "{to}");
+    }
+}
+
+#[test]
+fn one_kind_of_gap_does_not_hide_another() {
+    let (mut scene, connection) = find(MtlsMode::Strict, CLIENT, VIP, USED);
+    for change in [SocketChange::Unrecognized { client: Direction::Sent }, SocketChange::StatusUnknown] {
+        scene.lab.wire.advance(3 * SECOND);
+        scene.emit(connection.client, change);
+    }
+    let records = scene.records(&[CLIENT]);
+    let gaps = records.iter().filter_map(|record| match record {
+        Record::Failure(record) => record.failure.as_ref()?.gap,
+        _ => None,
+    });
+    assert_eq!(gaps.collect::<Vec<_>>(), [GapKind::UnreadConnection, GapKind::GrpcStatus]);
+}
+
+#[test]
 fn only_the_server_of_a_found_connection_is_requested_at_once() {
     for (client, to) in [(Direction::Sent, VIP), (Direction::Received, "10.244.1.20:40000")] {
         let (scene, _) = find(MtlsMode::Strict, PLAIN, to, History { client, ..USED });
@@ -75,23 +147,65 @@ fn a_failure_waits_for_a_client_that_is_not_known() {
     assert!(matches!(failure.unwrap().client.identity, Attribution::Pod(_)), "{failure:#?}");
 }
 
+/// Returns a scene in which `fail` ends a request to the server's pod, which was already being deleted at the start.
+fn fail_at_terminating_pod(
+    has_exited: bool,
+    has_lost_istiod: bool,
+    fail: fn(&mut Scene, &Connection, &Connection),
+) -> Scene {
+    let mut scene = Scene::new();
+    for fact in &mut scene.lab.cluster.facts {
+        if let Fact::Pod(pod) = fact
+            && pod.key.to_string() == SERVER
+        {
+            pod.lifecycle = Some(PodLifecycle { terminating: true, exits: Vec::new(), initializing: None }.into());
+        }
+    }
+    let (app, local) = scene.kept_alive_call();
+    if has_lost_istiod {
+        refuse_connect_of_proxy(&mut scene, "10.96.0.9:15012");
+    }
+    fail(&mut scene, &app, &local);
+    let exits = Vec::from_iter(has_exited.then(|| ContainerExit { container: "app".into(), ..Default::default() }));
+    scene.change_pod(2 * SECOND, SERVER, PodLifecycle { terminating: true, exits, initializing: None });
+    scene
+}
+
+fn refuse_connect_of_proxy(scene: &mut Scene, to: &str) {
+    let proxy = scene.lab.proxy_process(CLIENT, 1);
+    let upstream = scene.lab.wire.connect(proxy, endpoint(to));
+    scene.lab.wire.fail(&upstream, ConnectError::Refused);
+}
+
+fn lose_request(scene: &mut Scene, app: &Connection, local: &Connection) {
+    scene.lose_request_at_server(app, local, UNANSWERED);
+}
+
+fn refuse_request(scene: &mut Scene, app: &Connection, _: &Connection) {
+    refuse_connect_of_proxy(scene, "10.244.1.20:8080");
+    scene.answer(app, &payloads::response(503, Some(false), Some(ResponseBody::UpstreamConnectionFailure)), false);
+}
+
 #[test]
 fn a_deletion_that_began_before_the_daemon_explains_the_end_of_a_connection() {
     for has_exited in [true, false] {
-        let mut scene = Scene::new();
-        for fact in &mut scene.lab.cluster.facts {
-            if let Fact::Pod(pod) = fact
-                && pod.key.to_string() == SERVER
-            {
-                pod.lifecycle = Some(PodLifecycle { terminating: true, exits: Vec::new(), initializing: None }.into());
-            }
-        }
-        let (app, local) = scene.kept_alive_call();
-        scene.lose_request_at_server(&app, &local, UNANSWERED);
-        let exits = Vec::from_iter(has_exited.then(|| ContainerExit { container: "app".into(), ..Default::default() }));
-        scene.change_pod(2 * SECOND, SERVER, PodLifecycle { terminating: true, exits, initializing: None });
-        let record = scene.only_failure(&[SERVER]);
+        let record = fail_at_terminating_pod(has_exited, false, lose_request).only_failure(&[SERVER]);
         assert_eq!(record.verdict.reason == Some(Reason::ServerTerminating), has_exited, "{record:#?}");
+    }
+}
+
+#[test]
+fn a_proxy_without_istiod_is_blamed_only_if_it_connects_to_such_a_pod() {
+    for (has_lost_istiod, is_refused, reason) in [
+        (false, false, Reason::ServerTerminating),
+        (true, false, Reason::ServerTerminating),
+        (false, true, Reason::ServerTerminating),
+        (true, true, Reason::StalePodIp),
+    ] {
+        let fail = if is_refused { refuse_request } else { lose_request };
+        let record = fail_at_terminating_pod(true, has_lost_istiod, fail).only_failure(&[CLIENT]);
+        assert_eq!(record.verdict.reason, Some(reason), "{record:#?}");
+        assert_eq!(details(&record).contains("had not reached istiod"), has_lost_istiod, "{record:#?}");
     }
 }
 

@@ -9,7 +9,7 @@ use crate::mesh::facts::{
 use crate::mesh::hosts::SharedObjects;
 use crate::mesh::registry::{RegistryPort, RegistryService, ServiceRegistry, ServiceResolution};
 use crate::mesh::release::IstioRelease;
-use crate::net::{Ktime, Name};
+use crate::net::{Endpoint, Ktime, Name};
 use hashbrown::HashTable;
 use rustc_hash::FxBuildHasher;
 use smallvec::SmallVec;
@@ -140,11 +140,28 @@ impl Index {
 
     /// Returns the ports of all Services that have `ip` in their EndpointSlices. The `u16` is the port number at this
     /// endpoint.
-    pub fn services_with_endpoint<'a>(
+    pub fn services_with_endpoint(
+        &self,
+        ip: IpAddr,
+    ) -> impl Iterator<Item = (&Arc<RegistryService>, &RegistryPort, u16)> {
+        self.need_namespaces_of(ip);
+        self.known_services_with_endpoint(ip)
+    }
+
+    /// Returns whether a known Service or ServiceEntry declares HTTP for this address: its own, a node port, or an
+    /// endpoint in an EndpointSlice. Requests no facts, so it may be called again and again.
+    pub fn declares_http(&self, to: Endpoint) -> bool {
+        let own = self.services.with_ip(to.ip).iter().filter_map(|service| service.port(to.port));
+        let node_port = self.addresses.node(to.ip).and_then(|_| self.services.with_node_port(to.port));
+        let served = self.known_services_with_endpoint(to.ip).filter(|(.., target)| *target == to.port);
+        let mut ports = own.chain(node_port.map(|(_, port)| port)).chain(served.map(|(_, port, _)| port));
+        ports.any(|port| port.protocol.is_http())
+    }
+
+    fn known_services_with_endpoint<'a>(
         &'a self,
         ip: IpAddr,
     ) -> impl Iterator<Item = (&'a Arc<RegistryService>, &'a RegistryPort, u16)> {
-        self.need_namespaces_of(ip);
         self.slices.with_address(ip).into_iter().flat_map(move |slice| {
             let key = slice
                 .service

@@ -56,6 +56,22 @@ async fn reads_the_end_of_an_older_stream_that_was_idle() {
 }
 
 #[tokio::test]
+async fn reads_an_older_stream_of_grpc_by_its_messages() {
+    let message = frame(0, 0, 7, b"\0\0\0\0\x02hi");
+    let end = frame(1, 5, 7, &literal("grpc-status", "14"));
+    let namespace = Namespace::new();
+    let [mut at_once, mut later] = namespace.run(|| [(); 2].map(|()| Pair::open()));
+    at_once.start_http2();
+    later.start_http2();
+    let mut trace = Trace::of(&namespace);
+    at_once.answer(&[&message[..], &message, &message, &end].concat());
+    later.answer(&message).answer(&[frame(0, 0, 7, b"\0\0\0"), frame(0, 0, 7, b"\0\x02hi"), end].concat());
+    trace.detach();
+    let found: Vec<_> = errors(&trace).iter().filter_map(|answer| answer.error).collect();
+    assert_eq!(found, [AnswerError::Trailers { grpc_status: 14 }; 2]);
+}
+
+#[tokio::test]
 async fn takes_no_other_protocol_for_http2() {
     let namespace = Namespace::new();
     let mut pair = namespace.run(Pair::open);
@@ -67,6 +83,10 @@ async fn takes_no_other_protocol_for_http2() {
             let message = [&length.to_be_bytes()[..], &vec![fill; length as usize]].concat();
             pair.ask(&message).answer(&message);
         }
+    }
+    // None of these is a message of gRPC: the length is wrong, the flag is unknown, or the message is empty.
+    for data in [&b"\0\0\0\0\x03hi"[..], b"\x02\0\0\0\x02hi", &[0; 5]] {
+        pair.ask(&frame(0, 0, 7, data)).answer(&frame(0, 0, 7, data));
     }
     // These numbers look like WINDOW_UPDATE and an empty DATA frame.
     pair.answer(&[&[0, 0, 4, 8, 0, 0, 0x12, 0x34][..], &[0; 13], &[1], &[7; 1014]].concat());

@@ -117,6 +117,7 @@ pub(crate) fn one_of_each() -> Vec<SocketEvent> {
         SocketChange::Closed(Close { opened: None, ..close(None, None) }),
         SocketChange::Closed(Close { timed_out: true, dialogue: Some(dialogue), ..close(None, None) }),
         SocketChange::StatusUnknown,
+        SocketChange::Unrecognized { client: Direction::Received },
         SocketChange::Waited(Wait {
             stage: WaitStage::GivenUp,
             requests: 2,
