@@ -51,6 +51,8 @@ pub fn is_unrecognized(socket: &TrackedSocket) -> bool {
     socket.opened == 0
         && socket.dialogue.protocol == protocol::UNKNOWN
         && socket.dialogue.turns >= 4
+        // After the status 101, the protocol is unknown again.
+        && socket.dialogue.has_answered == 0
         && (socket.websocket_turns, socket.is_quiet) == (0, 0)
 }
 

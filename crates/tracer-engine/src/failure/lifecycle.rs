@@ -82,10 +82,13 @@ fn terminating_behind(case: &Case<'_>, writer: Option<Component>) -> Option<Find
     let is_ending = |event: &&PodEvent| event.kind == PodEventKind::Terminating && event.at <= case.until + WATCH_DELAY;
     let Some(event) = events(case, Ktime(0)).rev().filter(is_ending).find(|event| !is_gone_before(&event.pod)) else {
         let pod = find_unseen_deletion(case)?;
-        let (clue, outdated) = (clue_of(case, pod), lost_istiod(case, case.client).filter(|_| is_chosen));
+        let outdated = lost_istiod(case, case.client).filter(|_| is_chosen);
         // Only a connect shows that the proxy still chooses the pod. An open connection can be older than the deletion.
-        if outdated.is_some() && clue.is_some_and(|related| matches!(related.clue.kind, ClueKind::ConnectFailed(_))) {
-            return Some(out_of_date(case, Some(pod)).shown_by(clue));
+        // `connects` explains a connect to another address.
+        let connect = case.find(LegKind::Upstream, |kind| matches!(kind, ClueKind::ConnectFailed(_)));
+        if let Some(connect) = connect.filter(|_| outdated.is_some()) {
+            let is_to_pod = connect.server.is_some_and(|server| server.uid == pod.uid);
+            return is_to_pod.then(|| out_of_date(case, Some(pod)).shown_by(Some(connect)));
         }
         return Some(blame_deletion(case, pod, writer, format!("Pod {} was being deleted.", pod.key)).say(outdated));
     };

@@ -151,7 +151,7 @@ fn a_failure_waits_for_a_client_that_is_not_known() {
 fn fail_at_terminating_pod(
     has_exited: bool,
     has_lost_istiod: bool,
-    fail: fn(&mut Scene, &Connection, &Connection),
+    fail: impl Fn(&mut Scene, &Connection, &Connection),
 ) -> Scene {
     let mut scene = Scene::new();
     for fact in &mut scene.lab.cluster.facts {
@@ -181,11 +181,6 @@ fn lose_request(scene: &mut Scene, app: &Connection, local: &Connection) {
     scene.lose_request_at_server(app, local, UNANSWERED);
 }
 
-fn refuse_request(scene: &mut Scene, app: &Connection, _: &Connection) {
-    refuse_connect_of_proxy(scene, "10.244.1.20:8080");
-    scene.answer(app, &payloads::response(503, Some(false), Some(ResponseBody::UpstreamConnectionFailure)), false);
-}
-
 #[test]
 fn a_deletion_that_began_before_the_daemon_explains_the_end_of_a_connection() {
     for has_exited in [true, false] {
@@ -195,14 +190,20 @@ fn a_deletion_that_began_before_the_daemon_explains_the_end_of_a_connection() {
 }
 
 #[test]
-fn a_proxy_without_istiod_is_blamed_only_if_it_connects_to_such_a_pod() {
-    for (has_lost_istiod, is_refused, reason) in [
-        (false, false, Reason::ServerTerminating),
-        (true, false, Reason::ServerTerminating),
-        (false, true, Reason::ServerTerminating),
-        (true, true, Reason::StalePodIp),
+fn a_proxy_without_istiod_is_blamed_only_if_it_connects_to_a_pod_that_has_ended() {
+    for (has_lost_istiod, refused_by, reason) in [
+        (false, None, Reason::ServerTerminating),
+        (true, None, Reason::ServerTerminating),
+        (false, Some("10.244.1.20:8080"), Reason::ServerTerminating),
+        (true, Some("10.244.1.20:8080"), Reason::StalePodIp),
+        (true, Some("10.244.1.99:8080"), Reason::StalePodIp),
     ] {
-        let fail = if is_refused { refuse_request } else { lose_request };
+        let fail = |scene: &mut Scene, app: &Connection, local: &Connection| {
+            let Some(server) = refused_by else { return lose_request(scene, app, local) };
+            refuse_connect_of_proxy(scene, server);
+            let error = payloads::response(503, Some(false), Some(ResponseBody::UpstreamConnectionFailure));
+            scene.answer(app, &error, false);
+        };
         let record = fail_at_terminating_pod(true, has_lost_istiod, fail).only_failure(&[CLIENT]);
         assert_eq!(record.verdict.reason, Some(reason), "{record:#?}");
         assert_eq!(details(&record).contains("had not reached istiod"), has_lost_istiod, "{record:#?}");

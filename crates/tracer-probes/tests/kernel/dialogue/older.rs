@@ -116,6 +116,17 @@ async fn one_websocket_frame_does_not_silence_a_dialogue_for_good() {
 }
 
 #[tokio::test]
+async fn an_older_connection_that_is_upgraded_is_not_unrecognized() {
+    let namespace = Namespace::new();
+    let mut pair = namespace.run(Pair::open);
+    let mut trace = Trace::of(&namespace);
+    pair.ask(GET).answer(OK).ask(GET).answer(b"HTTP/1.1 101 Switching Protocols\r\nupgrade: websocket\r\n\r\n");
+    pair.answer(b"\x81\x02hi");
+    trace.scan_for_late_events();
+    assert_eq!(count_unrecognized(&trace, &pair), 0);
+}
+
+#[tokio::test]
 #[ignore = "full: 20 seconds"]
 async fn repeats_that_report_until_the_connection_is_idle_or_recognized() {
     let namespace = Namespace::new();
