@@ -541,3 +541,6 @@ fn delta_kind(delta: &Delta) -> Kind {
         Delta::OnDemand(_) => Kind::Pod,
     }
 }
+
+#[cfg(test)]
+mod test_events;

@@ -101,3 +101,46 @@ impl MissingFacts {
         answered.flat_map(|(_, fact)| std::mem::take(&mut fact.waiting)).map(|(_, flow)| flow).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_events::{address, second};
+
+    fn requests(numbers: std::ops::Range<usize>) -> BTreeSet<FactRequest> {
+        numbers.map(|number| FactRequest::Address { ip: address(number), node: None }).collect()
+    }
+
+    #[test]
+    fn requests_beyond_the_limit_are_made_again() {
+        let mut facts = MissingFacts::default();
+        for number in 0..=MAX_REQUESTS {
+            assert_eq!(facts.add(&requests(0..1), second(0)).len(), usize::from(number == 0));
+            facts.add(&requests(number..number + 1), second(0));
+        }
+        assert_eq!((facts.add(&requests(0..1), second(0)).len(), facts.requested.len()), (1, 1));
+    }
+
+    #[test]
+    fn old_requests_go_before_those_that_a_flow_can_wait_for() {
+        let mut facts = MissingFacts::default();
+        facts.add(&requests(1..MAX_REQUESTS + 1), second(0));
+        facts.add(&requests(0..1), second(4));
+        assert_eq!((facts.add(&requests(0..1), second(5)).len(), facts.requested.len()), (0, 1));
+        facts.expire(second(4));
+        assert_eq!(facts.requested.len(), 1);
+        facts.expire(second(5));
+        assert!(facts.requested.is_empty());
+    }
+
+    #[test]
+    fn deferred_requests_have_room_again_once_they_are_taken() {
+        let mut facts = MissingFacts::default();
+        let further = || requests(MAX_DEFERRED..MAX_DEFERRED + 9);
+        facts.defer(requests(0..MAX_DEFERRED + 1));
+        facts.defer(further());
+        assert_eq!(facts.take_deferred(), requests(0..MAX_DEFERRED));
+        facts.defer(further());
+        assert_eq!(facts.take_deferred(), further());
+    }
+}

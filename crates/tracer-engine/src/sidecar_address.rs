@@ -126,3 +126,25 @@ impl NetnsAddresses {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_events::{ACCEPTED, address, inbound_event, second};
+
+    #[test]
+    fn addresses_of_namespaces_are_learned_again_beyond_their_limit() {
+        let mut table = NetnsAddresses::default();
+        for pod in 0..=MAX_NAMESPACES {
+            assert_eq!(table.0.len(), pod);
+            table.note_socket(&inbound_event(second(0), pod, 0, ACCEPTED));
+        }
+        assert_eq!((table.0.len(), table.get(NetNs(1))), (1, None));
+        let mut event = inbound_event(second(1), 1, 0, ACCEPTED);
+        for ip in [address(1), address(2)] {
+            event.socket.local.ip = ip;
+            table.note_socket(&event);
+            assert_eq!((table.0.len(), table.get(NetNs(1))), (2, Some(ip)));
+        }
+    }
+}

@@ -74,3 +74,33 @@ impl FormerEndpoints {
 fn ready_addresses(slice: &EndpointSlice) -> BTreeSet<IpAddr> {
     slice.endpoints.iter().filter(|endpoint| endpoint.ready).map(|endpoint| endpoint.address.to_canonical()).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mesh::facts::{ObjectKey, SliceEndpoint};
+    use std::net::Ipv4Addr;
+
+    #[test]
+    fn keeps_the_latest_former_endpoints_for_half_a_minute() {
+        let address = |number: usize| IpAddr::from(Ipv4Addr::from_bits((10 << 24) + number as u32));
+        let (mut index, mut former) = (Index::new(), FormerEndpoints::default());
+        for address in (0..=MAX_REMOVALS + 1).map(address) {
+            let delta = Delta::Upsert(Box::new(Fact::EndpointSlice(EndpointSlice {
+                key: ObjectKey { namespace: "shop".into(), name: "web-1".into() },
+                service: Some("web".into()),
+                endpoints: [SliceEndpoint { address, ready: true, terminating: false, is_draining: false, pod: None }]
+                    .into(),
+                ports: [].into(),
+            })));
+            former.record(&index, Ktime(0), &delta);
+            index.apply(Ktime(0), &delta);
+        }
+        let is_kept = |number| former.with_endpoint(&mut index, address(number), Ktime(0), |_| ()).is_some();
+        assert_eq!([0, 1, MAX_REMOVALS].map(is_kept), [false, true, true]);
+        for (seconds, kept) in [(30, MAX_REMOVALS), (31, 0)] {
+            former.record(&index, Ktime(0) + Duration::from_secs(seconds), &Delta::Synced(Kind::Pod));
+            assert_eq!(former.0.len(), kept);
+        }
+    }
+}

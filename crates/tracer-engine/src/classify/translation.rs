@@ -142,3 +142,30 @@ impl Translation {
         Some(EvidenceLine { kind, leg: LegKind::App, text })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_events::{address, second};
+    use tracer_istio::mesh::facts::{Delta, Kind};
+
+    #[test]
+    fn forwarders_are_learned_again_beyond_their_limit_and_expire() {
+        let mut index = Index::new();
+        for kind in Kind::ALL {
+            index.apply(second(0), &Delta::Synced(*kind));
+        }
+        let sni = Name::from("outbound_.80_._.web.shop.svc.cluster.local");
+        let by_proxy = EvidenceList::from_iter([Evidence::HopSecurity(HopSecurity::MeshTls { sni: Some(&sni) })]);
+        let plain = EvidenceList::new();
+        let mut table = Translations::default();
+        let mut is_forwarder = |client, evidence, at| {
+            table.find_forwarder(&index, address(client), address(0), evidence, second(at)).is_some()
+        };
+        assert!((1..=MAX_FORWARDERS).all(|client| is_forwarder(client, &by_proxy, 0)));
+        assert!(is_forwarder(2, &by_proxy, 0) && is_forwarder(1, &plain, 0), "a known address needs no room");
+        assert!(is_forwarder(MAX_FORWARDERS + 1, &by_proxy, 0) && !is_forwarder(1, &plain, 0));
+        assert!(is_forwarder(1, &by_proxy, 0) && is_forwarder(1, &plain, 3599) && !is_forwarder(1, &plain, 3600));
+        assert_eq!(table.forwarders.len(), 2);
+    }
+}

@@ -114,3 +114,31 @@ impl AppSigns {
         self.by_pod.iter().filter_map(of_pod).max_by_key(|(sign, _)| sign.at)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_events::{address, second};
+
+    fn sign(pod: usize, port: usize, at: usize) -> AppSign {
+        let server = Endpoint::new(address(pod), port as u16);
+        AppSign { conduct: AppConduct::LeftUnread, server, at: second(at), asked: None }
+    }
+
+    #[test]
+    fn signs_have_a_limit_for_each_pod_and_for_pods_and_expire() {
+        let mut signs = AppSigns::default();
+        for port in 0..=MAX_SIGNS_PER_POD {
+            signs.add(sign(0, port, 0));
+        }
+        for pod in 1..=MAX_PODS {
+            signs.add(sign(pod, 80, 0));
+        }
+        assert!(signs.by_pod[&address(0)].iter().map(|sign| usize::from(sign.server.port)).eq(1..=MAX_SIGNS_PER_POD));
+        signs.sweep(second(59));
+        assert!(signs.by_pod.len() == MAX_PODS && !signs.by_pod.contains_key(&address(MAX_PODS)));
+        signs.sweep(second(60));
+        signs.add(sign(MAX_PODS, 80, 60));
+        assert!(signs.by_pod.keys().eq([&address(MAX_PODS)]));
+    }
+}

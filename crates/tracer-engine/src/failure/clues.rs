@@ -477,3 +477,90 @@ fn insert_bounded<K: std::hash::Hash + Eq, V>(map: &mut HashMap<K, V>, key: K, v
         map.insert(key, value);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_events::{ACCEPTED, INBOUND_VIEW, address, inbound_event, second};
+
+    /// Adds a clue of `pod` for each of these peers.
+    fn add(table: &mut ClueTable, pod: usize, kind: ClueKind, peers: std::ops::Range<usize>) {
+        for peer in peers {
+            table.add_of_leg(&inbound_event(second(0), pod, peer, ACCEPTED), &INBOUND_VIEW, kind, None);
+        }
+    }
+
+    fn has_only(table: &ClueTable, pod: usize, kind: ClueKind, peers: std::ops::Range<usize>) -> bool {
+        let clues = table.of_pod(address(pod), second(0), second(0));
+        clues.filter(|clue| clue.kind == kind).map(|clue| clue.peer.ip).eq(peers.rev().map(address))
+    }
+
+    #[test]
+    fn clues_have_a_limit_for_each_pod_and_for_pods_and_expire() {
+        let mut table = ClueTable::default();
+        add(&mut table, 0, ClueKind::Hung, 0..200);
+        assert!(has_only(&table, 0, ClueKind::Hung, 8..200));
+        for pod in 1..=MAX_KEYS {
+            add(&mut table, pod, ClueKind::Hung, 0..1);
+        }
+        add(&mut table, 1, ClueKind::Hung, 1..200);
+        table.sweep(second(299));
+        assert!(has_only(&table, 1, ClueKind::Hung, 176..200), "each of many pods keeps fewer");
+        assert!(table.by_pod.len() == MAX_KEYS && has_only(&table, MAX_KEYS, ClueKind::Hung, 0..0));
+        table.sweep(second(300));
+        add(&mut table, MAX_KEYS, ClueKind::Hung, 0..1);
+        assert!(table.by_pod.keys().eq([&address(MAX_KEYS)]));
+    }
+
+    /// Lets this many clients of `pod` open or close a connection. Returns how many clients the table has for the pod.
+    fn note_clients(table: &mut ClueTable, pod: usize, clients: usize, change: &SocketChange) -> usize {
+        let context =
+            EventContext { is_of_gateway: false, is_plaintext_answer: false, disguises: Disguises::default() };
+        for client in 0..clients {
+            table.note_socket(&inbound_event(second(1000), pod, client, change.clone()), &INBOUND_VIEW, context);
+        }
+        table.inbound_clients(address(pod), second(0)).count()
+    }
+
+    #[test]
+    fn clients_of_sidecars_share_a_limit_and_go_after_their_close() {
+        let mut table = ClueTable::default();
+        let noted: Vec<_> = (0..18).map(|pod| note_clients(&mut table, pod, MAX_KEYS + 1, &ACCEPTED)).collect();
+        assert_eq!((&noted[..15], &noted[15..]), (&[MAX_KEYS; 15][..], &[2048, 1024, 512][..]));
+        note_clients(&mut table, 0, MAX_KEYS + 1, &SocketChange::Gone);
+        table.sweep(second(1029));
+        assert_eq!(table.inbound_client_count, MAX_INBOUND_CLIENTS - 512);
+        table.sweep(second(1030));
+        assert_eq!(
+            [table.inbound_client_count, table.inbound_sockets.len()],
+            [MAX_INBOUND_CLIENTS - 512 - MAX_KEYS; 2]
+        );
+        assert_eq!(note_clients(&mut table, 18, MAX_KEYS, &ACCEPTED), 2304, "half of the free room");
+    }
+
+    #[test]
+    fn no_client_is_noted_beyond_the_limits_for_sidecars_and_sockets() {
+        let mut table = ClueTable::default();
+        assert_eq!((0..=MAX_KEYS).map(|pod| note_clients(&mut table, pod, 1, &ACCEPTED)).sum::<usize>(), MAX_KEYS);
+        table.inbound_sockets.extend((MAX_KEYS..MAX_INBOUND_SOCKETS).map(|number| Cookie(number as u64)));
+        assert_eq!(note_clients(&mut table, 0, 2, &ACCEPTED), 1);
+        note_clients(&mut table, 1, 1, &SocketChange::Gone);
+        assert_eq!(note_clients(&mut table, 0, 2, &ACCEPTED), 2);
+    }
+
+    #[test]
+    fn refusals_and_live_peers_have_a_limit_and_expire() {
+        let mut table = ClueTable { last_stall: Some(second(0)), ..ClueTable::default() };
+        // Returns whether the table has noted the peer's refusal, and its connection.
+        let note = |table: &mut ClueTable, peer, at| {
+            let event = inbound_event(second(at), 0, peer, ACCEPTED);
+            table.is_local_retry(&event);
+            table.note_opening(&event, &INBOUND_VIEW);
+            [table.is_local_retry(&event), table.has_connected_since(address(peer), second(at))]
+        };
+        assert!((0..MAX_KEYS).all(|peer| note(&mut table, peer, 0) == [true; 2]));
+        assert_eq!(note(&mut table, MAX_KEYS, 0), [false; 2]);
+        table.sweep(second(30));
+        assert_eq!(note(&mut table, MAX_KEYS, 30), [true; 2]);
+    }
+}

@@ -337,3 +337,25 @@ fn behind_failed_connect(case: &Case<'_>) -> Option<Finding> {
     lifecycle::explain(case, None)
         .or_else(|| connects::by_stale_endpoint(case, upstream.filter(|_| case.is_by_sidecar())?))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_events::{ACCEPTED, INBOUND_VIEW, inbound_event, second};
+
+    #[test]
+    fn each_flow_holds_one_failed_first_request_until_its_end() {
+        const FLOWS: u64 = 2 * MAX_ENTRIES as u64;
+        let mut tracker = FailureTracker::default();
+        let seen = Sighting::new(&inbound_event(second(0), 1, 2, ACCEPTED), &INBOUND_VIEW, Sign::NotTls);
+        for flow in (0..FLOWS).chain(0..FLOWS) {
+            tracker.first_requests.hold(Sighting { flow, ..seen.clone() }, None);
+        }
+        tracker.discard(FlowId(0));
+        let requests = &mut tracker.first_requests;
+        requests.sweep(second(299));
+        assert!(requests.held.len() as u64 == FLOWS - 1 && requests.held.values().all(|held| held.0.count == 2));
+        requests.sweep(second(300));
+        assert!(requests.held.is_empty());
+    }
+}

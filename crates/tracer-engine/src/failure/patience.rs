@@ -226,3 +226,24 @@ fn count_moments<'a>(give_ups: impl Iterator<Item = &'a GiveUp>) -> usize {
     let mut last = None;
     give_ups.filter(|one| last.replace(one.at).is_none_or(|last| one.at.since(last) >= SAME_MOMENT)).count()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_events::{ACCEPTED, INBOUND_VIEW, inbound_event, second};
+
+    #[test]
+    fn histories_have_a_limit_for_pods_and_for_give_ups_and_expire() {
+        let sign = Sign::Unanswered(Unanswered::GivenUp);
+        let seen = |pod| Sighting::new(&inbound_event(second(0), pod, 0, ACCEPTED), &INBOUND_VIEW, sign);
+        let mut table = PatienceTable::default();
+        assert_eq!((0..=MAX_NAMESPACES).filter(|pod| table.history(&seen(*pod)).is_some()).count(), MAX_NAMESPACES);
+        let history = table.history(&seen(0)).unwrap();
+        for at in 0..=MAX_GIVE_UPS {
+            history.add(GiveUp { at: second(at), waited: LASTING, requests: 1, held: 1 });
+        }
+        assert!(history.give_ups.iter().map(|one| one.at).eq((1..=MAX_GIVE_UPS).map(second)));
+        table.sweep(second(MAX_GIVE_UPS) + MEMORY);
+        assert!(table.len == 0 && table.history(&seen(MAX_NAMESPACES)).is_some());
+    }
+}

@@ -579,3 +579,34 @@ fn client_address(socket: &LegSocket, side: Side) -> Endpoint {
         Side::Server => socket.socket.remote,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_events::{ACCEPTED, address, inbound_event, second};
+    use crate::{Engine, EngineConfig};
+
+    #[test]
+    fn a_new_worker_replaces_the_oldest_of_a_full_proxy() {
+        let mut proxy = ProxyNetns::default();
+        let last = MAX_WORKERS as u32 + 1;
+        for tid in (1..=last).chain([0, last]) {
+            proxy.add_worker(tid);
+        }
+        assert!(proxy.workers.iter().copied().eq(2..=last));
+    }
+
+    #[test]
+    fn proxies_take_one_entry_for_each_number_of_a_namespace() {
+        let mut table = Engine::new(EngineConfig::default()).flows;
+        for pod in 0..1000 {
+            table.add_proxy(&inbound_event(second(0), pod % 8, 0, ACCEPTED).socket, address(pod));
+        }
+        assert_eq!((table.proxies.len(), table.pods.len()), (8, 8));
+        assert!(table.has_proxy_for(address(992)) && !table.has_proxy_for(address(991)));
+        for netns in 0..8 {
+            table.forget_proxy(NetNs(netns));
+        }
+        assert!(table.proxies.is_empty() && table.pods.is_empty());
+    }
+}

@@ -87,3 +87,23 @@ impl FlowView<'_> {
         !self.shed.by_netns.is_empty() && sockets.any(|own| self.shed.has_shed_since(own.socket.owner.netns, since))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_events::{address, second};
+    use crate::{Engine, EngineConfig};
+
+    #[test]
+    fn the_oldest_doubt_goes_beyond_the_limit_and_each_ends_after_an_hour() {
+        let mut table = Engine::new(EngineConfig::default()).flows;
+        for pod in 0..=MAX_ENTRIES {
+            table.note_shedding(NetNs(pod as u32), &[address(pod)], Ktime(pod as u64));
+        }
+        assert_eq!((table.shed.by_netns.len(), table.shed.by_address.len()), (MAX_ENTRIES, MAX_ENTRIES));
+        let is_doubted = |pod, at| table.may_hide_connections_of(address(pod), second(at));
+        assert!(
+            !is_doubted(0, 1) && is_doubted(1, 1) && is_doubted(MAX_ENTRIES, 3600) && !is_doubted(MAX_ENTRIES, 3601)
+        );
+    }
+}

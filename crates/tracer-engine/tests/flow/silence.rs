@@ -1,6 +1,6 @@
 //! Connections without any payload: a stall, or an unused connection of a pool.
 
-use crate::lab::{Cluster, Lab, flows};
+use crate::lab::{Cluster, Lab, flows, run};
 use crate::wire::{Sender, payloads};
 use std::time::Duration;
 use tracer_engine::record::FlowRecord;
@@ -92,6 +92,31 @@ fn a_client_that_speaks_first_on_another_connection_waits_for_nothing() {
     let mut lab = mesh(7000, 7000);
     speak_after(&mut lab, 7000, 0);
     assert_eq!(stay_silent(lab, 7000, 8).verdict.reason, Some(Reason::NoPayload));
+}
+
+#[test]
+fn a_first_speaker_needs_room_and_is_known_for_an_hour() {
+    let mut lab = mesh(7000, 7000);
+    for port in 20_000..20_000 + 16_384 {
+        let mut app = lab.connect_captured(CLIENT, &format!("192.0.2.7:{port}"));
+        lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
+        lab.wire.send(&mut app, Sender::Server, &payloads::OTHER);
+        lab.wire.close(&app, Sender::Client);
+    }
+    // The table is full, then free again, and then keeps the speaker until it expires.
+    for (pause, speaks) in [(1, true), (6, true), (58, false), (3, false)] {
+        lab.wire.advance(Duration::from_mins(pause));
+        if speaks {
+            speak_after(&mut lab, 7000, 0);
+        }
+        let app = lab.connect_captured(CLIENT, "10.96.0.5:7000");
+        lab.wire.advance(Duration::from_secs(8));
+        lab.wire.close(&app, Sender::Client);
+    }
+    let records = run(&lab.cluster, lab.wire.events);
+    let (stall, unused) = (Reason::ServerFirstStall, Reason::NoPayload);
+    let reasons = flows(&records).into_iter().filter_map(|flow| flow.verdict.reason);
+    assert_eq!(reasons.filter(|own| [stall, unused].contains(own)).collect::<Vec<_>>(), [stall, unused, unused, stall]);
 }
 
 /// Without the proof of silence, the client may have sent anything, and each kind of bytes has its own outcome.

@@ -209,3 +209,33 @@ fn add_distinct(all: &mut Vec<ObjectKey>, keys: impl Iterator<Item = ObjectKey>)
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_events::{address, second};
+    use tracer_istio::walk::outcome::Circumstances;
+
+    #[test]
+    fn calls_through_gateways_have_a_budget_and_a_cache_that_empties() {
+        let (index, mut cache) = (Index::new(), Cache::default());
+        let call = |port: usize| Call {
+            from: CallSource::Ip(OUTSIDE_CLIENT),
+            to: Endpoint::new(address(1), port as u16),
+            sends: ClientBytes::Other,
+            uid: None,
+            request: None,
+            circumstances: Circumstances::default(),
+        };
+        let mut count_followed =
+            |at| (0..MAX_OUTCOMES + 9).filter(|port| cache.find(&index, &call(*port), second(at)).is_some()).count();
+        assert_eq!([0, 1].map(&mut count_followed), [BURST, BURST + CALLS_PER_SECOND].map(|calls| calls as usize));
+        // Only a call that repeats outlasts a sweep.
+        assert_eq!([9, 9, 17, 17, 25].map(count_followed)[4], MAX_OUTCOMES + 9, "a full cache refuses no call");
+        assert_eq!((cache.entries.len(), cache.outcomes), (MAX_OUTCOMES, MAX_OUTCOMES));
+        for at in [35, 45] {
+            cache.find(&index, &call(MAX_OUTCOMES), second(at));
+        }
+        assert_eq!((cache.entries.len(), cache.outcomes), (1, 1));
+    }
+}

@@ -457,4 +457,36 @@ mod tests {
         assert_eq!(connect([0, 15, 200], true), (vec![0, 200], vec![15]));
         assert_eq!(connect((0..1000).step_by(15), false).0, [0, 900]);
     }
+
+    #[test]
+    fn a_miss_beyond_the_limit_is_counted_and_requested_later() {
+        let mut index = Index::new();
+        index.read_on_demand("n1".into());
+        let request = |number: usize| FactRequest::Namespace(number.to_string().into());
+        for number in 0..=MAX_REQUESTS {
+            index.known_part.as_ref().unwrap().request(request(number));
+        }
+        assert_eq!(index.take_requests(), (0..MAX_REQUESTS).map(request).collect());
+        assert_eq!(index.count_misses(), MAX_REQUESTS as u64 + 1);
+        index.known_part.as_ref().unwrap().request(request(MAX_REQUESTS));
+        assert_eq!(index.take_requests(), [request(MAX_REQUESTS)].into());
+    }
+
+    #[test]
+    fn answers_beyond_the_limit_are_asked_for_again() {
+        let mut index = Index::new();
+        index.read_on_demand("n1".into());
+        for kind in Kind::ALL {
+            index.apply(second(0), &Delta::Synced(*kind));
+        }
+        let address = |number: usize| IpAddr::V4(std::net::Ipv4Addr::from_bits((10 << 24) + number as u32));
+        let count_answers = |index: &Index| index.known_part.as_ref().unwrap().resolved.len();
+        for number in 0..=MAX_RESOLVED {
+            assert_eq!(count_answers(&index), number);
+            index.apply(second(0), &Delta::OnDemand(OnDemandChange::AddressResolved(address(number))));
+        }
+        assert_eq!([0, MAX_RESOLVED].map(|number| index.need_destination(address(number), second(0))), [true, false]);
+        index.expire(second(0) + NODE_LOOKUP_LIFETIME);
+        assert_eq!(count_answers(&index), 0);
+    }
 }

@@ -392,3 +392,27 @@ impl Index {
         tags
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mesh::facts::{Delta, Fact, Kind, Timestamp};
+    use crate::net::Ktime;
+
+    #[test]
+    fn the_youngest_revision_beyond_the_limit_waits_for_room() {
+        let istiod = |number: usize| ControlPlane {
+            created: Timestamp(number as u32),
+            ..ControlPlane::with_defaults(format!("r{number}").into())
+        };
+        let mut index = Index::new();
+        for number in (0..=MAX_REVISIONS).rev() {
+            index.apply(Ktime(0), &Delta::Upsert(Box::new(Fact::ControlPlane(istiod(number)))));
+        }
+        let youngest = istiod(MAX_REVISIONS).revision;
+        let has_youngest = |index: &Index| index.revisions().iter().any(|known| known.istiod.revision == youngest);
+        assert_eq!((index.revisions().len(), has_youngest(&index)), (MAX_REVISIONS, false));
+        index.apply(Ktime(0), &Delta::Remove(Kind::ControlPlane, istiod(0).key));
+        assert_eq!((index.revisions().len(), has_youngest(&index)), (MAX_REVISIONS, true));
+    }
+}

@@ -312,4 +312,20 @@ mod tests {
         index.trial().remove(Ktime(7), Kind::Service, &key);
         assert_eq!(index.latest_change, Ktime(0));
     }
+
+    #[test]
+    fn keeps_the_latest_changes_for_twice_the_push_delay() {
+        let (mut index, mut history) = (Index::default(), ConfigHistory::default());
+        index.apply(Ktime(0), &Delta::Synced(Kind::Sidecar));
+        let change = Delta::Remove(Kind::Sidecar, ObjectKey { namespace: "shop".into(), name: "web".into() });
+        let last = MAX_CHANGES as u64;
+        for at in 0..=last {
+            history.record(&index, Ktime(at), &change);
+        }
+        assert!(history.changes.iter().map(|(at, _)| at.0).eq(1..=last));
+        let later = Ktime(last) + 2 * MAX_PUSH_DELAY;
+        assert!(history.before(&mut index, later).is_none());
+        history.record(&index, later, &change);
+        assert!(history.changes.iter().map(|(at, _)| *at).eq([Ktime(last), later]));
+    }
 }

@@ -448,3 +448,40 @@ fn merge_match(root: &HttpMatch, delegate: &HttpMatch) -> HttpMatch {
         has_unread_condition: delegate.has_unread_condition || root.has_unread_condition,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mesh::facts::{Delta, Fact, GatewayHttpRule, GatewayRouteRules, RouteParent};
+    use crate::net::Ktime;
+
+    #[test]
+    fn the_youngest_route_beyond_the_limit_waits_for_room() {
+        let key = |name: &str| ObjectKey { namespace: "shop".into(), name: name.into() };
+        let mut index = Index::new();
+        let add_route = |number: usize| {
+            let route = GatewayRoute {
+                key: key(&number.to_string()),
+                created: Timestamp(number as u32),
+                parents: vec![RouteParent { kind: RouteParentKind::Service, key: key("web"), port: None }],
+                gateways: Vec::new(),
+                hostnames: Vec::new(),
+                manager: None,
+                rules: GatewayRouteRules::Http(vec![GatewayHttpRule::default()]),
+            };
+            Delta::Upsert(Box::new(Fact::HTTPRoute(route)))
+        };
+        for number in 0..=MAX_ROUTES_PER_PARENT {
+            index.apply(Ktime(0), &add_route(number));
+        }
+        let check = |index: &Index, first: usize, is_past_limit: bool| {
+            let used = index.virtual_services.routes_of_parent(&(RouteParentKind::Service, key("web")));
+            let expected = (first..first + MAX_ROUTES_PER_PARENT).map(|number| key(&number.to_string()));
+            assert!(used.map(|(_, key)| key.clone()).eq(expected));
+            assert_eq!(index.is_route_past_limit(Kind::HTTPRoute, &key("1")), is_past_limit);
+        };
+        check(&index, 0, true);
+        index.apply(Ktime(0), &Delta::Remove(Kind::HTTPRoute, key("0")));
+        check(&index, 1, false);
+    }
+}
