@@ -190,6 +190,13 @@ impl FailureTracker {
         }
     }
 
+    /// Frees the entries of a socket that has ended after the flow table evicted or forgot it.
+    pub(crate) fn forget_socket(&mut self, end: &SocketEvent) {
+        self.clues.note_end_of_inbound(end);
+        self.groups.end_stall(end, None);
+        self.patience.note_close(end.socket.cookie);
+    }
+
     fn knowledge<'a>(&'a self, index: &'a Index) -> Knowledge<'a> {
         Knowledge { index, timeline: &self.timeline, clues: &self.clues, apps: &self.apps, gateways: &self.gateways }
     }
@@ -229,5 +236,45 @@ impl FailureTracker {
         let new_gap = finding.gap.filter(|_| matches!(group.seen.sign, Sign::Answer(_)));
         let record = report::failure_record(&case, flows, &group, finding);
         record.filter(|_| new_gap.is_none_or(|gap| self.patience.is_gap_due(&group.seen, gap)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::socket::{Millis, Stall};
+    use crate::test_events::{ACCEPTED, INBOUND_VIEW, address, inbound_event, second};
+    use crate::{Engine, EngineConfig, Input};
+
+    #[test]
+    fn an_evicted_socket_frees_its_entries_at_its_end() {
+        const CLIENTS: std::ops::Range<usize> = 10..20;
+        let stall = Stall { lasted: Millis(3000), unacknowledged: 1, retransmits: 4, heard: 0, dialogue: None };
+        let event = |client, at, change| inbound_event(second(at), 1, client, change);
+        let play = |engine: &mut Engine, at, change: SocketChange| {
+            for client in CLIENTS {
+                engine.handle(Input::Socket(event(client, at, change.clone())), &mut drop);
+            }
+            engine.handle(Input::Tick(second(at + 50)), &mut drop);
+        };
+        let count_entries = |Engine { failures, .. }: &Engine| {
+            let cookies = || CLIENTS.map(|client| event(client, 0, ACCEPTED).socket.cookie);
+            [
+                failures.clues.inbound_clients(address(1), second(1000)).count(),
+                cookies().filter(|cookie| failures.groups.is_stalled(*cookie)).count(),
+                cookies().filter(|cookie| failures.patience.is_counted(*cookie)).count(),
+            ]
+        };
+        let mut engine = Engine::new(EngineConfig::default());
+        play(&mut engine, 100, ACCEPTED);
+        play(&mut engine, 200, SocketChange::Stalled(stall));
+        for client in CLIENTS {
+            let seen = Sighting::new(&event(client, 250, ACCEPTED), &INBOUND_VIEW, Sign::Hung);
+            engine.failures.patience.note_counted(&seen);
+        }
+        engine.handle(Input::Trim { flow_memory: 0 }, &mut drop);
+        assert_eq!(count_entries(&engine), [CLIENTS.len(); 3]);
+        play(&mut engine, 300, SocketChange::Gone);
+        assert_eq!(count_entries(&engine), [0; 3]);
     }
 }

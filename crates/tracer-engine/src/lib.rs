@@ -400,10 +400,12 @@ impl Engine {
             self.failures.note_socket(&self.index, &self.flows, event, view);
         }
         let change = self.flows.apply(event, &mut self.classifier.predictor(&self.index));
-        if before.is_none()
-            && let Some(view) = self.flows.socket_view(cookie)
-        {
-            self.failures.note_socket(&self.index, &self.flows, event, &view);
+        if before.is_none() {
+            match self.flows.socket_view(cookie) {
+                Some(view) => self.failures.note_socket(&self.index, &self.flows, event, &view),
+                None if flow::is_end(&event.change) => self.failures.forget_socket(event),
+                None => {}
+            }
         }
         match change {
             Some(FlowChange::Ended(ended)) => emit_end(ended, emit),

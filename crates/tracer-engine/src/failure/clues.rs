@@ -287,7 +287,7 @@ impl ClueTable {
         }
     }
 
-    fn note_end_of_inbound(&mut self, SocketEvent { at, socket, .. }: &SocketEvent) {
+    pub(super) fn note_end_of_inbound(&mut self, SocketEvent { at, socket, .. }: &SocketEvent) {
         if !self.inbound_sockets.is_empty()
             && self.inbound_sockets.remove(&socket.cookie)
             && let Some(client) =
