@@ -113,6 +113,7 @@ pub(super) struct ClueTable {
 pub(super) const ATTEMPTS: u8 = 3;
 /// The longest time that one clue covers.
 const SPAN: Duration = Duration::from_secs(1);
+/// A pod can have half as many healthy closes and unread replies beyond this number.
 const MAX_CLUES_PER_POD: usize = 192;
 /// The largest number of keys in each map, and of clients for each pod.
 const MAX_KEYS: usize = 4096;
@@ -383,13 +384,18 @@ impl ClueTable {
             same.count += clue.count;
             return;
         }
-        if clues.len() >= max_clues {
-            // Healthy closes and unread replies are the most frequent clues, and go first.
+        clues.push_back(clue);
+        if clues.len() > max_clues {
+            // Healthy closes and unread replies are the most frequent clues, and go first. They also explain failures,
+            // so the latest ones have room of their own beside the other clues.
             let is_dull =
                 |clue: &Clue| matches!(clue.kind, ClueKind::Ended { is_open: false, .. } | ClueKind::UnreadReply(_));
-            clues.remove(clues.iter().take(max_clues / 2).position(is_dull).unwrap_or(0));
+            let dull = clues.iter().filter(|clue| is_dull(clue)).count();
+            let evicts_dull = dull > max_clues / 2;
+            if evicts_dull || clues.len() - dull > max_clues {
+                clues.remove(clues.iter().position(|clue| is_dull(clue) == evicts_dull).unwrap_or(0));
+            }
         }
-        clues.push_back(clue);
     }
 
     pub(super) fn sweep(&mut self, now: Ktime) {
@@ -483,6 +489,8 @@ mod tests {
     use super::*;
     use crate::test_events::{ACCEPTED, INBOUND_VIEW, address, inbound_event, second};
 
+    const HEALTHY: ClueKind = ClueKind::Ended { by: Side::Server, is_open: false };
+
     /// Adds a clue of `pod` for each of these peers.
     fn add(table: &mut ClueTable, pod: usize, kind: ClueKind, peers: std::ops::Range<usize>) {
         for peer in peers {
@@ -510,6 +518,19 @@ mod tests {
         table.sweep(second(300));
         add(&mut table, MAX_KEYS, ClueKind::Hung, 0..1);
         assert!(table.by_pod.keys().eq([&address(MAX_KEYS)]));
+    }
+
+    #[test]
+    fn healthy_closes_evict_no_clue_of_a_failure() {
+        for (failures, kept_closes) in [(100, 96), (192, 96), (1, 191)] {
+            let mut table = ClueTable::default();
+            add(&mut table, 0, ClueKind::Hung, 0..failures);
+            add(&mut table, 0, HEALTHY, 0..1000);
+            assert!(has_only(&table, 0, ClueKind::Hung, 0..failures), "{failures}");
+            assert!(has_only(&table, 0, HEALTHY, 1000 - kept_closes..1000), "{failures}");
+            add(&mut table, 0, ClueKind::Hung, failures..1000);
+            assert!(has_only(&table, 0, ClueKind::Hung, 808..1000) && has_only(&table, 0, HEALTHY, 904..1000));
+        }
     }
 
     /// Lets this many clients of `pod` open or close a connection. Returns how many clients the table has for the pod.
