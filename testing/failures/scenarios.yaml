@@ -91,7 +91,7 @@
 
 # The server's sidecar cannot reach istiod, so its certificate expires. The certificate lives 45 s instead of 24 hours.
 - name: certificate-expired
-  no_old_connection: the fault precedes the first connection
+  fails_at_once: true
   server: {annotations: {proxy.istio.io/config: "proxyMetadata: {SECRET_TTL: 45s}"}}
   steps: [cut-off-istiod server, sleep 50, call 10x/]
   written_by: source-proxy
@@ -237,7 +237,7 @@
 
 # The application listens on 127.0.0.1 only.
 - name: bound-to-localhost
-  no_old_connection: the fault precedes the first connection
+  fails_at_once: true
   server: {args: [serve, -bind=127.0.0.1]}
   steps: [call 10x/]
   written_by: destination-proxy
@@ -246,7 +246,7 @@
 
 # The client calls as soon as it starts, before its classic sidecar listens.
 - name: sidecar-not-ready
-  no_old_connection: the fault precedes the first connection
+  no_old_connection: the failing client opens a new connection
   client: {args: [call, -stay, -gap=500ms, 20x/], annotations: {sidecar.istio.io/nativeSidecar: "false"}}
   steps: [read-client-log]
   reproduced: connection refused
@@ -254,7 +254,7 @@
 
 # A DestinationRule disables TLS for a STRICT server.
 - name: mtls-mismatch
-  no_old_connection: the fault precedes the first connection
+  fails_at_once: true
   objects: [{kind: DestinationRule, spec: {trafficPolicy: {tls: {mode: DISABLE}}}}]
   steps: [call 10x/]
   written_by: source-proxy
@@ -432,7 +432,7 @@
 
 # A DestinationRule makes the client's sidecar use TLS, but the server has no sidecar and speaks plain HTTP.
 - name: tls-to-plaintext-port
-  no_old_connection: the fault precedes the first connection
+  fails_at_once: true
   server: &without-sidecar {labels: {sidecar.istio.io/inject: "false"}}
   objects: &originating [{kind: DestinationRule, spec: {trafficPolicy: {tls: {mode: SIMPLE, insecureSkipVerify: true}}}}]
   steps: [call 10x/]
@@ -442,7 +442,7 @@
 
 # The client uses TLS, and a DestinationRule makes its sidecar add TLS again.
 - name: tls-in-tls
-  no_old_connection: the fault precedes the first connection
+  no_old_connection: the failing client opens a new connection
   server: *without-sidecar
   objects: *originating
   steps: [call -tls 10x/]
@@ -540,7 +540,7 @@
 
 # The client's sidecar buffers bodies of up to three bytes.
 - name: body-too-large
-  no_old_connection: the fault precedes the first connection
+  fails_at_once: true
   objects:
   - kind: EnvoyFilter
     spec:
@@ -562,7 +562,7 @@
 
 # A filter of the client's sidecar refuses requests without an Origin.
 - name: filter-answers
-  no_old_connection: the fault precedes the first connection
+  fails_at_once: true
   objects:
   - kind: EnvoyFilter
     spec:
@@ -598,7 +598,7 @@
 
 # A DestinationRule adds TLS for only the plaintext port. The commands of `why` repair that.
 - name: tls-to-one-plaintext-port
-  no_old_connection: the fault precedes the first connection
+  fails_at_once: true
   server: *without-sidecar
   objects: [{kind: DestinationRule, spec: {trafficPolicy: {portLevelSettings: [{port: {number: 7481}, tls: {mode: SIMPLE, insecureSkipVerify: true}}]}}}]
   steps: [call 5x/, paste-fix client, call 5x/]
@@ -608,7 +608,7 @@
 
 # The application itself sends TLS, and the Service leads it to the server's plaintext port.
 - name: own-tls-to-plaintext-port
-  no_old_connection: the fault precedes the first connection
+  no_old_connection: the failing client opens a new connection
   server: *without-sidecar
   steps:
   - 'kubectl patch service server --type=json --patch=[{"op":"replace","path":"/spec/ports/3/targetPort","value":7481}]'
@@ -619,7 +619,7 @@
 
 # The client's sidecar adds TLS, and trusts only the mesh's root. The server's certificate is self-signed.
 - name: server-certificate-refused
-  no_old_connection: the fault precedes the first connection
+  fails_at_once: true
   server: *without-sidecar
   objects: [{kind: DestinationRule, spec: {trafficPolicy: {tls: {mode: SIMPLE, caCertificates: /var/run/secrets/istio/root-cert.pem}}}}]
   steps:
@@ -669,7 +669,7 @@
 
 # The VirtualService misspells the name of its Gateway. The commands of `why` repair that.
 - name: gateway-route-not-bound
-  no_old_connection: the fault precedes the first connection
+  fails_at_once: true
   gateway: {named_for: *everywhere, response: 404 NR, path: VirtualService}
   objects: [{kind: VirtualService, spec: {gateways: [shopp], http: [{route: *to-server}]}}]
   steps: [call -host=@HOST@ -fresh 5x/, paste-fix @HOST@, call -host=@HOST@ -fresh 5x/]
@@ -679,7 +679,7 @@
 
 # The route names the pod's port instead of the Service's. The commands of `why` repair that.
 - name: gateway-backend-missing
-  no_old_connection: the fault precedes the first connection
+  fails_at_once: true
   gateway: {named_for: *everywhere, response: 503 NC, path: VirtualService}
   objects: *routed
   steps:
@@ -694,7 +694,7 @@
 
 # The route names a subset that no DestinationRule has. The client uses TLS, so the answers cannot be read.
 - name: gateway-tls-backend-missing
-  no_old_connection: the fault precedes the first connection
+  no_old_connection: only a new connection's handshake leads to the routes, and the answers are inside TLS
   gateway: {named_for: *everywhere, path: VirtualService}
   objects: [{kind: VirtualService, spec: {http: [{route: [{destination: {host: server, port: {number: 7481}, subset: v1}}]}]}}]
   steps: [call -host=@HOST@ -tls -fresh 5x/]
@@ -704,7 +704,7 @@
 
 # The server behind a gateway listens on 127.0.0.1 only.
 - name: gateway-server-refuses
-  no_old_connection: the fault precedes the first connection
+  fails_at_once: true
   server: {args: [serve, -bind=127.0.0.1]}
   gateway: {named_for: *everywhere, response: 503 UF}
   objects: *routed

@@ -29,6 +29,7 @@ type plan struct {
 	*flag.FlagSet
 	gap, jitter, limit, timeout *time.Duration
 	hold                        *string
+	holdFailed                  *bool
 
 	sync.Mutex
 	ok, failedFirst, failedLater int
@@ -39,13 +40,14 @@ type plan struct {
 func newPlan(name string) *plan {
 	flags := flag.NewFlagSet(name, flag.ExitOnError)
 	return &plan{
-		FlagSet:  flags,
-		gap:      flags.Duration("gap", 200*time.Millisecond, "the pause after each request"),
-		jitter:   flags.Duration("jitter", 1, "a random addition to the pause"),
-		limit:    flags.Duration("limit", 60*time.Second, "start no request after this time"),
-		timeout:  flags.Duration("timeout", 12*time.Second, "the time limit of one request"),
-		hold:     flags.String("hold", "", "after the first success, keep the connection idle until this file exists"),
-		failures: map[string]int{},
+		FlagSet:    flags,
+		gap:        flags.Duration("gap", 200*time.Millisecond, "the pause after each request"),
+		jitter:     flags.Duration("jitter", 1, "a random addition to the pause"),
+		limit:      flags.Duration("limit", 60*time.Second, "start no request after this time"),
+		timeout:    flags.Duration("timeout", 12*time.Second, "the time limit of one request"),
+		hold:       flags.String("hold", "", "after the first success, keep the connection idle until this file exists"),
+		holdFailed: flags.Bool("hold-failed", false, "with -hold, pause after the first failure instead"),
+		failures:   map[string]int{},
 	}
 }
 
@@ -73,18 +75,21 @@ func (p *plan) follow(send func(path string) (failure string, reused bool)) {
 	}
 }
 
-// connectAndHold repeats a request until it succeeds, and waits for the file of -hold. The failures until then do not
-// count, because they precede the daemon.
+// connectAndHold repeats a request until it succeeds, or fails with -hold-failed, and waits for the file of -hold. The
+// failures until then do not count, because they precede the daemon.
 func (p *plan) connectAndHold(send func(path string) (failure string, reused bool), path string) {
 	for tries := 1; ; tries++ {
-		if failure, _ := send(path); failure == "" {
+		if failure, _ := send(path); (failure != "") == *p.holdFailed {
 			break
 		} else if tries == 30 {
-			log.Fatalf("cannot hold a working connection: %s", failure)
+			log.Fatalf("cannot hold a connection: the last failure was %q", failure)
 		}
 		time.Sleep(*p.gap)
 	}
-	p.note("", false)
+	if !*p.holdFailed {
+		p.note("", false)
+	}
+	logLine("holding")
 	for end := time.Now().Add(10 * time.Minute); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
 		if _, err := os.Stat(*p.hold); err == nil {
 			return

@@ -20,6 +20,8 @@ pub struct Scenario {
     pub alone: bool,
     /// The reason why the failure cannot meet a connection that is older than the daemons.
     pub no_old_connection: Option<String>,
+    /// Whether the first request fails already, so that late daemons start during the incident.
+    pub fails_at_once: bool,
     /// Whether late daemons can miss the only text of the gRPC status.
     has_old_status: bool,
     /// Whether the daemons start after the connections.

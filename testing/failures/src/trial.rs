@@ -240,7 +240,7 @@ impl<'a> Trial<'a> {
         text.replace("@NAMESPACE@", &self.namespace).replace("@HOST@", &self.scenario.host())
     }
 
-    /// Starts a client that pauses after its first success. The last such step has the `batch`: it waits for the new
+    /// Starts a client that pauses after its first answer. The last such step has the `batch`: it waits for the new
     /// daemons, and releases all clients.
     fn run_held_step(
         &self,
@@ -251,7 +251,12 @@ impl<'a> Trial<'a> {
         let in_background = words.strip_prefix(&["start"]);
         let (client, args) = in_background.unwrap_or(words).split_first().context("the step has no client")?;
         let hold = format!("-hold=/programs/{}", self.namespace);
-        self.run_step(&[&["start", *client, hold.as_str()], args].concat(), clients)?;
+        let mut held = [&[*client, hold.as_str()], args].concat();
+        if self.scenario.fails_at_once {
+            held.retain(|arg| *arg != "-fresh");
+            held.insert(1, "-hold-failed");
+        }
+        self.start_until(&held, "holding", clients)?;
         let Some(batch) = batch else { return Ok(()) };
         wait_seconds(CONNECT_SECONDS);
         batch.wait_for_daemons()?;
@@ -263,15 +268,18 @@ impl<'a> Trial<'a> {
         Ok(())
     }
 
+    /// Starts a client, and waits until it prints this text.
+    fn start_until(&self, args: &[&str], text: &str, clients: &mut Vec<ChildProcess>) -> Result<()> {
+        let count = || self.read(CLIENT_OUTPUT).matches(text).count();
+        let before = count();
+        clients.push(self.start_client(args)?);
+        poll(&format!("the client's line `{text}`"), || Ok(count() > before))
+    }
+
     fn run_step(&self, words: &[&str], clients: &mut Vec<ChildProcess>) -> Result<()> {
         match *words {
             ["call" | "talk" | "rpc" | "lookup", ..] => wait_for_client(&mut self.start_client(words)?)?,
-            ["start", ref args @ ..] => {
-                let successes = || self.read(CLIENT_OUTPUT).matches("first success").count();
-                let before = successes();
-                clients.push(self.start_client(args)?);
-                poll("the client's first success", || Ok(successes() > before))?;
-            }
+            ["start", ref args @ ..] => self.start_until(args, "first success", clients)?,
             ["in", side, ref args @ ..] => self.run_in_tap(side, "/programs/app", args)?,
             ["cut-off-istiod", side] => {
                 for (chain, port) in [("OUTPUT", "--dport"), ("INPUT", "--sport")] {
