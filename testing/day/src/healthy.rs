@@ -23,6 +23,8 @@ const ROLLOUT_GAP_SECONDS: u32 = 240;
 const JOB_LOG_LIFETIME: SignedDuration = SignedDuration::from_mins(10);
 /// The namespaces whose answers must have no problem.
 const QUIET: [&str; 3] = ["day-shop", "day-data", POOLS];
+/// The gaps that a healthy shop may have: its gateway ends TLS, and its connections and its time can precede the daemons.
+const HONEST_GAPS: [&str; 4] = ["gateway-tls", "gateway-host", "grpc-status", "window"];
 
 pub(crate) fn read_shop() -> Result<Vec<Namespace>> {
     let namespaces: BTreeMap<_, _> = serde_saphyr::from_str(include_str!("../healthy.yaml"))?;
@@ -132,7 +134,7 @@ impl RunningShop<'_> {
             if answer.conclusion == "clear" {
                 clear += 1;
             } else {
-                noisy += usize::from(answer.conclusion != "incomplete");
+                noisy += usize::from(!is_quiet(&answer));
                 println!("        {subject}: {answer}");
             }
         }
@@ -172,9 +174,14 @@ impl RunningShop<'_> {
     }
 }
 
+fn is_quiet(answer: &Answer) -> bool {
+    matches!(&*answer.conclusion, "clear" | "incomplete")
+        && answer.gaps.iter().all(|gap| HONEST_GAPS.contains(&&*gap.code))
+}
+
 /// Checks an answer that covers the failed calls of `stray`. It must have seen them, and have no problem.
 fn check_strays(answer: &Answer) -> Result<String> {
-    ensure!(matches!(&*answer.conclusion, "clear" | "incomplete"), "{answer}");
+    ensure!(is_quiet(answer), "{answer}");
     ensure!(!answer.stray.is_empty(), "the stray calls are missing: {answer}");
     Ok(answer.to_string())
 }
@@ -229,6 +236,16 @@ mod tests {
             check_strays(&serde_json::from_value(answer).unwrap()).is_ok()
         };
         assert_eq!([("incomplete", 1), ("problems", 1), ("clear", 0)].map(passes), [true, false, false]);
+    }
+
+    #[test]
+    fn an_unexpected_gap_is_noise() {
+        let passes = |code: &str| {
+            let gaps = [json!({ "code": code, "says": "" })];
+            let answer = json!({ "conclusion": "incomplete", "troubles": [], "earlier": [], "gaps": gaps });
+            is_quiet(&serde_json::from_value(answer).unwrap())
+        };
+        assert_eq!(["gateway-tls", "unread-connection"].map(passes), [true, false]);
     }
 
     #[test]

@@ -33,6 +33,8 @@ fn find_failing<'a>(answer: &'a Value, reason: &str) -> &'a Value {
 fn healthy_software_has_no_problem_after_a_restart_of_the_daemons() {
     for answer in ["healthy-shop", "healthy-pools"].into_iter().flat_map(|name| replay(name).1) {
         assert!(answer["conclusion"] != "problems" && answer["flows"].as_u64() > Some(0), "{answer:#}");
+        let mut gaps = answer["gaps"].as_array().unwrap().iter();
+        assert!(gaps.all(|gap| gap["code"] == "gateway-tls" || gap["code"] == "grpc-status"), "{answer:#}");
     }
 }
 
