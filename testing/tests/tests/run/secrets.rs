@@ -6,6 +6,7 @@ use flate2::read::GzDecoder;
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;
+use std::process::Command;
 use tracer_harness::processes::poll;
 
 const MARKER: &str = "zq7secret";
@@ -156,4 +157,23 @@ fn no_output_and_no_memory_has_a_secret() {
     for name in ["socket", "memory", "export", "tape", "flows.jsonl", "connections.zst"] {
         assert!(with_host.contains(&name), "the search cannot read {name}, but only {with_host:?}");
     }
+}
+
+/// The kernel guards the memory of a process that can have no core file, also against its own user.
+#[test]
+fn the_daemon_can_have_no_core_file() {
+    let pods = TestPods::new();
+    let daemon = pods.daemon().start().unwrap();
+    let can_read = |pid: &str| {
+        let script = format!("cat /proc/{pid}/environ; exit");
+        let mut reader = Command::new("setpriv");
+        reader.args(["--bounding-set=-sys_ptrace", "--inh-caps=-sys_ptrace", "sh", "-c", &script]);
+        reader.output().unwrap().status.success()
+    };
+    // A daemon with this capability would be guarded for that reason alone.
+    const SYS_PTRACE: u64 = 1 << 19;
+    let status = fs::read_to_string(format!("/proc/{}/status", daemon.pid())).unwrap();
+    let permitted = status.lines().find_map(|line| line.strip_prefix("CapPrm:\t")).unwrap();
+    assert_eq!(u64::from_str_radix(permitted, 16).unwrap() & SYS_PTRACE, 0);
+    assert_eq!(["$$", &daemon.pid().to_string()].map(can_read), [true, false]);
 }
