@@ -82,13 +82,13 @@ fn terminating_behind(case: &Case<'_>, writer: Option<Component>) -> Option<Find
     let is_ending = |event: &&PodEvent| event.kind == PodEventKind::Terminating && event.at <= case.until + WATCH_DELAY;
     let Some(event) = events(case, Ktime(0)).rev().filter(is_ending).find(|event| !is_gone_before(&event.pod)) else {
         let pod = find_unseen_deletion(case)?;
-        let outdated = lost_istiod(case, case.client).filter(|_| is_chosen);
+        let (clue, outdated) = (clue_of(case, pod), lost_istiod(case, case.client).filter(|_| is_chosen));
         // Only a connect shows that the proxy still chooses the pod. An open connection can be older than the deletion.
-        // `connects` explains a connect to another address.
-        let connect = case.find(LegKind::Upstream, |kind| matches!(kind, ClueKind::ConnectFailed(_)));
-        if let Some(connect) = connect.filter(|_| outdated.is_some()) {
-            let is_to_pod = connect.server.is_some_and(|server| server.uid == pod.uid);
-            return is_to_pod.then(|| out_of_date(case, Some(pod)).shown_by(Some(connect)));
+        let is_connect = |kind| matches!(kind, ClueKind::ConnectFailed(_));
+        let is_cut = case.seen.ending.is_some() || clue.is_some_and(|related| !is_connect(related.clue.kind));
+        if outdated.is_some() && !is_cut && case.find(LegKind::Upstream, is_connect).is_some() {
+            // `connects` explains a connect to another address.
+            return clue.map(|clue| out_of_date(case, Some(pod)).shown_by(Some(clue)));
         }
         return Some(blame_deletion(case, pod, writer, format!("Pod {} was being deleted.", pod.key)).say(outdated));
     };

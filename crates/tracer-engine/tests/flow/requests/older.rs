@@ -7,7 +7,8 @@ use std::cell::Cell;
 use tracer_engine::Input;
 use tracer_engine::record::{Attribution, EvidenceKind, FlowRecord, Record};
 use tracer_engine::socket::{
-    Answer, AnswerError, ConnectError, Direction, History, Payload, Protocol, ResponseBody, Socket, SocketChange,
+    Answer, AnswerError, ConnectError, Dialogue, Direction, FinSender, History, Payload, Protocol, ResponseBody,
+    Socket, SocketChange,
 };
 use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::{ContainerExit, Delta, Fact, MtlsMode, Node, PodLifecycle};
@@ -208,6 +209,16 @@ fn a_proxy_without_istiod_is_blamed_only_if_it_connects_to_a_pod_that_has_ended(
         assert_eq!(record.verdict.reason, Some(reason), "{record:#?}");
         assert_eq!(details(&record).contains("had not reached istiod"), has_lost_istiod, "{record:#?}");
     }
+}
+
+#[test]
+fn a_failed_connect_beside_a_cut_connection_does_not_hide_the_deletion() {
+    let fail = |scene: &mut Scene, app: &Connection, _: &Connection| {
+        refuse_connect_of_proxy(scene, "10.244.1.99:8080");
+        scene.end(app, FinSender::Peer, Dialogue { protocol: Protocol::Opaque, open_requests: 0, ..UNANSWERED });
+    };
+    let record = fail_at_terminating_pod(true, true, fail).only_failure(&[CLIENT]);
+    assert_eq!(record.verdict.reason, Some(Reason::ServerTerminating), "{record:#?}");
 }
 
 #[test]
