@@ -540,7 +540,7 @@
 
 # The client's sidecar buffers bodies of up to three bytes.
 - name: body-too-large
-  fails_at_once: true
+  no_old_connection: Envoy closes the connection after its reply
   objects:
   - kind: EnvoyFilter
     spec:
@@ -577,7 +577,7 @@
             typed_config:
               "@type": type.googleapis.com/envoy.extensions.filters.http.csrf.v3.CsrfPolicy
               filter_enabled: *always
-  steps: [call 5x/]
+  steps: ["call 5x/#empty"]
   reproduced: " 403 - csrf_origin_mismatch"
   written_by: source-proxy
   expect: answered-by-filter
@@ -601,7 +601,7 @@
   fails_at_once: true
   server: *without-sidecar
   objects: [{kind: DestinationRule, spec: {trafficPolicy: {portLevelSettings: [{port: {number: 7481}, tls: {mode: SIMPLE, insecureSkipVerify: true}}]}}}]
-  steps: [call 5x/, paste-fix client, call 5x/]
+  steps: [call -gap=1200ms 5x/, paste-fix client, call 5x/]
   reproduced: WRONG_VERSION_NUMBER
   written_by: source-proxy
   expect: tls-to-plaintext-port/destination-rule
@@ -672,7 +672,7 @@
   fails_at_once: true
   gateway: {named_for: *everywhere, response: 404 NR, path: VirtualService}
   objects: [{kind: VirtualService, spec: {gateways: [shopp], http: [{route: *to-server}]}}]
-  steps: [call -host=@HOST@ -fresh 5x/, paste-fix @HOST@, call -host=@HOST@ -fresh 5x/]
+  steps: ["call -host=@HOST@ -fresh -gap=1200ms 5x/#empty", paste-fix @HOST@, call -host=@HOST@ -fresh 5x/]
   written_by: gateway
   reproduced: " 404 NR "
   expect: gateway-unknown-host/route-not-bound
@@ -685,7 +685,7 @@
   steps:
   - 'kubectl patch service server --type=json --patch=[{"op":"replace","path":"/spec/ports/0/port","value":80}]'
   - sleep 8
-  - call -host=@HOST@ -fresh 5x/
+  - call -host=@HOST@ -fresh -gap=1200ms 5x/#empty
   - paste-fix @HOST@
   - call -host=@HOST@ -fresh 5x/
   written_by: gateway

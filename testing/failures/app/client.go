@@ -215,6 +215,7 @@ func (connect http10) RoundTrip(request *http.Request) (*http.Response, error) {
 //	cookie=BYTES  send a cookie of this size
 //	token=1h      send a JWT that expires after this time
 //	upgrade=NAME  ask for an upgrade to this protocol
+//	empty         send no body, so that Envoy keeps the connection after a reply of its own
 //	expect=404    count this status as a success
 //	cancel=100ms  cancel the request after this time, and count that as a success
 func post(sender http.RoundTripper, address string, grpc bool, timeout time.Duration) (failure string, reused bool) {
@@ -239,6 +240,8 @@ func post(sender http.RoundTripper, address string, grpc bool, timeout time.Dura
 	if protocol := options.Get("upgrade"); protocol != "" {
 		request.Header.Set("Connection", "Upgrade")
 		request.Header.Set("Upgrade", protocol)
+	}
+	if options.Has("upgrade") || options.Has("empty") {
 		request.Body, request.ContentLength = http.NoBody, 0
 	}
 	response, err := sender.RoundTrip(request)

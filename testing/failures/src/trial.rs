@@ -327,6 +327,9 @@ impl<'a> Trial<'a> {
             let logs = logs.map(|file| self.read(file));
             ensure!(Regex::new(pattern)?.is_match(&logs.concat()), "not reproduced: no log has `{pattern}`");
         }
+        let is_held = self.scenario.is_late && self.scenario.fails_at_once;
+        let has_reconnected = output.contains("failure (reused connection: false)");
+        ensure!(!is_held || !has_reconnected, "not reproduced: the client has not kept its connection");
         if self.scenario.has_fix() {
             let summary = output.lines().next_back().unwrap_or_default();
             ensure!(summary.contains(" failed=0 "), "not repaired: the last client printed `{summary}`");
