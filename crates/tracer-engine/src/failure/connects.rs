@@ -87,8 +87,8 @@ pub(super) fn handshake_failed(case: &Case<'_>, by: Side, server: Option<&Arc<Po
 pub(super) fn by_upstream(case: &Case<'_>) -> Option<Finding> {
     let related = case.find(LegKind::Upstream, |kind| matches!(kind, ClueKind::ConnectFailed(_)))?;
     let ClueKind::ConnectFailed(error) = related.clue.kind else { return None };
-    if let Some(finding) =
-        lifecycle::explain(case, Some(Component::SourceProxy)).or_else(|| by_stale_endpoint(case, related))
+    if let Some(finding) = lifecycle::explain_connect(case, Some(Component::SourceProxy), Some(related))
+        .or_else(|| by_stale_endpoint(case, related))
     {
         return Some(finding);
     }

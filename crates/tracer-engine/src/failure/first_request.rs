@@ -334,7 +334,7 @@ fn failed_connect(flow: &FlowView<'_>, result: &Classification, now: Ktime) -> O
 /// Returns why a connect failed, if the server's pod or the client's proxy shows more than the connect itself.
 fn behind_failed_connect(case: &Case<'_>) -> Option<Finding> {
     let upstream = case.find(LegKind::Upstream, |kind| matches!(kind, ClueKind::ConnectFailed(_)));
-    lifecycle::explain(case, None)
+    lifecycle::explain_connect(case, None, upstream)
         .or_else(|| connects::by_stale_endpoint(case, upstream.filter(|_| case.is_by_sidecar())?))
 }
 

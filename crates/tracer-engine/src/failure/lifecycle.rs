@@ -27,11 +27,20 @@ const RESTART_TIME: Duration = Duration::from_secs(30);
 
 /// `writer` is the proxy that wrote the error, if there was one.
 pub(super) fn explain(case: &Case<'_>, writer: Option<Component>) -> Option<Finding> {
-    terminating_behind(case, writer).or_else(|| crashed(case))
+    explain_connect(case, writer, None)
+}
+
+/// The same. `connect` is the failed connect of the client's proxy, if one has caused the failure.
+pub(super) fn explain_connect(
+    case: &Case<'_>,
+    writer: Option<Component>,
+    connect: Option<Related<'_>>,
+) -> Option<Finding> {
+    terminating_behind(case, writer, connect).or_else(|| crashed(case))
 }
 
 pub(super) fn terminating(case: &Case<'_>) -> Option<Finding> {
-    terminating_behind(case, None)
+    terminating_behind(case, None, None)
 }
 
 /// Returns the clues of connections that broke with this failure. The most telling ones come first.
@@ -68,7 +77,7 @@ fn clue_of<'a>(case: &Case<'a>, pod: &Pod) -> Option<Related<'a>> {
     breaks(case).into_iter().find(|related| related.server.is_some_and(|server| server.uid == pod.uid))
 }
 
-fn terminating_behind(case: &Case<'_>, writer: Option<Component>) -> Option<Finding> {
+fn terminating_behind(case: &Case<'_>, writer: Option<Component>, connect: Option<Related<'_>>) -> Option<Finding> {
     // A client that calls a deleted pod by its address needs to resolve the address again.
     if case.called_pod.is_some() && case.known.index.pod_at(case.seen.server.ip, case.asked).is_none() {
         return None;
@@ -82,13 +91,11 @@ fn terminating_behind(case: &Case<'_>, writer: Option<Component>) -> Option<Find
     let is_ending = |event: &&PodEvent| event.kind == PodEventKind::Terminating && event.at <= case.until + WATCH_DELAY;
     let Some(event) = events(case, Ktime(0)).rev().filter(is_ending).find(|event| !is_gone_before(&event.pod)) else {
         let pod = find_unseen_deletion(case)?;
-        let (clue, outdated) = (clue_of(case, pod), lost_istiod(case, case.client).filter(|_| is_chosen));
+        let outdated = lost_istiod(case, case.client).filter(|_| is_chosen);
         // Only a connect shows that the proxy still chooses the pod. An open connection can be older than the deletion.
-        let is_connect = |kind| matches!(kind, ClueKind::ConnectFailed(_));
-        let is_cut = case.seen.ending.is_some() || clue.is_some_and(|related| !is_connect(related.clue.kind));
-        if outdated.is_some() && !is_cut && case.find(LegKind::Upstream, is_connect).is_some() {
-            // `connects` explains a connect to another address.
-            return clue.map(|clue| out_of_date(case, Some(pod)).shown_by(Some(clue)));
+        if let Some(connect) = connect.filter(|_| outdated.is_some()) {
+            let is_to_pod = connect.server.is_some_and(|server| server.uid == pod.uid);
+            return is_to_pod.then(|| out_of_date(case, Some(pod)).shown_by(Some(connect)));
         }
         return Some(blame_deletion(case, pod, writer, format!("Pod {} was being deleted.", pod.key)).say(outdated));
     };
