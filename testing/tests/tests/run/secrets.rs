@@ -159,13 +159,13 @@ fn no_output_and_no_memory_has_a_secret() {
     }
 }
 
-/// The kernel guards the memory of a process that can have no core file, also against its own user.
+/// If a process can have no core file, the kernel hides its links in `/proc` even from its own user.
 #[test]
 fn the_daemon_can_have_no_core_file() {
     let pods = TestPods::new();
     let daemon = pods.daemon().start().unwrap();
     let can_read = |pid: &str| {
-        let script = format!("cat /proc/{pid}/environ; exit");
+        let script = format!("readlink /proc/{pid}/exe; exit");
         let mut reader = Command::new("setpriv");
         reader.args(["--bounding-set=-sys_ptrace", "--inh-caps=-sys_ptrace", "sh", "-c", &script]);
         reader.output().unwrap().status.success()
