@@ -34,8 +34,7 @@ pub(crate) fn apply_patches(app: &AppDeployment<'_>, errors: &[Value]) -> Result
             _ => append_rules(app, name, patch)?,
         }
     }
-    app.kubectl.run(&["delete", "pods", "--all"])?;
-    app.wait_until_ready()
+    app.replace_pods()
 }
 
 /// Appends rules to the first job of Prometheus.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use tracer_failure_tests::cluster::{TestCluster, create_empty_folder};
+use tracer_failure_tests::cluster::{TestCluster, create_empty_folder, poll};
 use tracer_failure_tests::tapes::TapePart;
 use tracer_harness::kubectl::{Kubectl, chain_commands};
 use tracer_system::clock;
@@ -71,6 +71,16 @@ impl<'a> AppDeployment<'a> {
     /// Waits until each workload has only pods of its current template, and these are ready.
     pub(crate) fn wait_until_ready(&self) -> Result<()> {
         self.kubectl.run(&["rollout", "status", "deployments,statefulsets", "--timeout=500s"]).map(drop)
+    }
+
+    /// Deletes all pods, and waits until their replacements are ready.
+    pub(crate) fn replace_pods(&self) -> Result<()> {
+        let read_uids = || self.kubectl.run(&["get", "pods", "--output=jsonpath={.items[*].metadata.uid}"]);
+        let old = read_uids()?;
+        // kubectl's own wait watches a name. It can miss the deletion, and then waits for a StatefulSet's new pod to go.
+        self.kubectl.run(&["delete", "pods", "--all", "--wait=false"])?;
+        poll("the end of the old pods", || Ok(!read_uids()?.split_whitespace().any(|uid| old.contains(uid))))?;
+        self.wait_until_ready()
     }
 
     /// Writes the namespace's PeerAuthentication to a file, and returns the file's path.
