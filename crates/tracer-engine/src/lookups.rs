@@ -314,3 +314,29 @@ fn describe(LookupEvent { socket, lookup, count, .. }: &LookupEvent) -> String {
     let comma = if lookup.other_names { "," } else { "" };
     format!("{names} \"{}\"{comma} got {answer} from {server}", lookup.name)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::test_events::{lookup_event, second};
+    use tracer_istio::mesh::facts::{Delta, Fact, Kind, Labels, Namespace};
+
+    #[test]
+    fn cached_diagnoses_have_a_limit_and_expire() {
+        let (mut index, mut judge) = (Index::new(), LookupJudge::default());
+        for kind in [Kind::Service, Kind::Namespace] {
+            index.apply(second(0), &Delta::Synced(kind));
+        }
+        let mut diagnose = |index: &Index, at, number: usize| {
+            let event = lookup_event(second(at), &format!("db{number}.shop"), LookupResult::NoSuchName);
+            (judge.diagnose(index, &event, None).cause, judge.diagnoses.len())
+        };
+        for number in 0..=MAX_DIAGNOSES {
+            assert_eq!(diagnose(&index, 0, number), (Some(Cause::OutsideName), number % MAX_DIAGNOSES + 1));
+        }
+        let shop = Fact::Namespace(Namespace { name: "shop".into(), labels: Labels::default() });
+        index.apply(second(1), &Delta::Upsert(Box::new(shop)));
+        assert_eq!(diagnose(&index, 9, MAX_DIAGNOSES), (Some(Cause::OutsideName), 1));
+        assert_eq!(diagnose(&index, 10, MAX_DIAGNOSES), (Some(Cause::ServiceMissing), 1));
+    }
+}

@@ -318,3 +318,76 @@ fn add_line(record: &mut FlowRecord, text: String) {
     let leg = find_wire_leg(record).map_or(LegKind::App, |leg| leg.kind);
     record.evidence.push(EvidenceLine { kind: EvidenceKind::NetworkPolicy, leg, text: text.into() });
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::lookups::LookupJudge;
+    use crate::socket::LookupResult;
+    use crate::test_events::{address, lookup_event, second};
+    use tracer_istio::mesh::facts::{
+        Enrolment, Fact, LabelSelector, Labels, NetworkPolicy, Pod, PodUid, Timestamp, Workload,
+    };
+
+    fn key() -> ObjectKey {
+        ObjectKey { namespace: "data".into(), name: "db".into() }
+    }
+
+    /// Returns facts with one pod, at `address(2)`.
+    fn index_with_server() -> Index {
+        let pod = Pod {
+            key: key(),
+            uid: PodUid::from("db"),
+            created: Timestamp(1),
+            gone: false,
+            ready: true,
+            lifecycle: None,
+            ips: [address(2)].into_iter().collect(),
+            node: "node-1".into(),
+            host_network: false,
+            labels: Labels::default(),
+            workload: Workload { kind: "Deployment".into(), name: "db".into() },
+            tls_mode_istio: false,
+            template: Arc::default(),
+            enrolment: Enrolment::None.into(),
+        };
+        let mut index = Index::new();
+        index.apply(second(0), &Delta::Upsert(Box::new(Fact::Pod(pod))));
+        for kind in [Kind::Namespace, Kind::Node, Kind::Pod, Kind::Service, Kind::NetworkPolicy] {
+            index.apply(second(0), &Delta::Synced(kind));
+        }
+        index
+    }
+
+    fn policy(denies_ingress: bool) -> Delta {
+        let (pods, ingress) = (LabelSelector::default(), denies_ingress.then(Vec::new));
+        let policy = NetworkPolicy { key: key(), pods, ingress, egress: Some(Vec::new()), is_partial: false };
+        Delta::Upsert(Box::new(Fact::NetworkPolicy(policy)))
+    }
+
+    /// Returns a connection to that pod. A look-up supplies the fields that do not matter.
+    fn working_flow(index: &Index, port: usize) -> FlowRecord {
+        let event = lookup_event(second(60), "db", LookupResult::Resolved);
+        let (client, server) = (event.socket.local, Endpoint::new(address(2), port as u16));
+        let legs = vec![LegRecord { kind: LegKind::App, client, server, outcome: FlowOutcome::Closed, reset_by: None }];
+        FlowRecord { legs, ..LookupJudge::default().judge(index, event.into(), second(60), true).unwrap() }
+    }
+
+    #[test]
+    fn cached_denials_have_a_limit_and_expire() {
+        let (mut index, mut judge) = (index_with_server(), PolicyJudge::default());
+        let mut connect = |index: &Index, port| {
+            judge.judge(index, &mut working_flow(index, port));
+            (judge.unenforced(second(60)).map(|sign| sign.count as usize), judge.denials.len())
+        };
+        index.apply(second(0), &policy(true));
+        let last = MAX_CACHED + 1;
+        for port in 1..=last {
+            assert_eq!(connect(&index, port), (Some(port), (port - 1) % MAX_CACHED + 1));
+        }
+        assert_eq!(connect(&index, last), (Some(last + 1), 1), "a cached denial counts again");
+        index.apply(second(60), &policy(false));
+        assert_eq!(connect(&index, last), (Some(last + 1), 1), "the policy now admits the connection");
+        assert_eq!([1799, 1800].map(|age| judge.unenforced(second(60 + age)).is_some()), [true, false]);
+    }
+}

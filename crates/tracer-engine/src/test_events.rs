@@ -1,7 +1,7 @@
 //! Times, addresses and events for the unit tests that fill a table.
 
 use crate::flow::{Side, SocketRole, SocketView};
-use crate::socket::{Socket, SocketChange, SocketEvent, SocketOwner};
+use crate::socket::{Lookup, LookupEvent, LookupResult, Socket, SocketChange, SocketEvent, SocketOwner};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 use tracer_istio::net::{Cookie, Endpoint, Ktime, NetNs};
@@ -26,6 +26,13 @@ pub(crate) fn inbound_event(at: Ktime, pod: usize, client: usize, change: Socket
         owner: SocketOwner { netns: NetNs(pod as u32), uid: 1337, ..SocketOwner::default() },
     };
     SocketEvent { at, socket, change }
+}
+
+/// Returns a look-up from `address(1)`.
+pub(crate) fn lookup_event(at: Ktime, name: &str, result: LookupResult) -> LookupEvent {
+    let socket = inbound_event(at, 1, 2, ACCEPTED).socket;
+    let lookup = Lookup { name: name.into(), result, other_names: false, is_tcp: false, has_worked: false };
+    LookupEvent { at, since: at, socket, lookup, count: 1, has_denial: result.is_denial(), stopped_at: None }
 }
 
 pub(crate) const INBOUND_VIEW: SocketView = SocketView {

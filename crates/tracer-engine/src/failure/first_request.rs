@@ -358,4 +358,25 @@ mod tests {
         requests.sweep(second(300));
         assert!(requests.held.is_empty());
     }
+
+    #[test]
+    fn cached_judgements_have_a_limit_and_expire() {
+        let (index, mut tracker) = (Index::new(), FailureTracker::default());
+        let FailureTracker { first_requests, timeline, clues, apps, gateways, .. } = &mut tracker;
+        let known = Knowledge { index: &index, timeline, clues, apps, gateways };
+        let refuse = |_: &Case<'_>| Some(Finding::new(Reason::Refused, Component::Network));
+        let time_out = |_: &Case<'_>| Some(Finding::new(Reason::TimedOut, Component::Network));
+        let mut judge = |millis, client, rules: fn(&Case<'_>) -> Option<Finding>| {
+            let event = inbound_event(second(0) + Duration::from_millis(millis), 1, client + 2, ACCEPTED);
+            let seen = Sighting::new(&event, &INBOUND_VIEW, Sign::NotTls);
+            (first_requests.judge(known, &seen, None, rules, true).verdict.reason, first_requests.recent.len())
+        };
+        for client in 0..=MAX_RECENT {
+            assert_eq!(judge(0, client, refuse), (Some(Reason::Refused), client % MAX_RECENT + 1));
+        }
+        assert_eq!(judge(99, MAX_RECENT, time_out), (Some(Reason::Refused), 1));
+        assert_eq!(judge(100, MAX_RECENT, time_out), (Some(Reason::TimedOut), 1));
+        first_requests.sweep(second(1));
+        assert!(first_requests.recent.is_empty());
+    }
 }
