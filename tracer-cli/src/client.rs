@@ -2,6 +2,7 @@
 //! the API server.
 
 mod fix_request;
+pub(crate) mod idle_relays;
 mod silent_nodes;
 
 pub(crate) use fix_request::{FixRequest, select_flows};
@@ -9,6 +10,7 @@ pub(crate) use silent_nodes::SilentNodes;
 
 use anyhow::{Context, anyhow};
 use futures_util::stream::{self, BoxStream, FuturesOrdered, StreamExt};
+use idle_relays::{ANSWER_END, IdleRelays, STAY};
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -44,11 +46,13 @@ type BoxedWriter = Box<dyn AsyncWrite + Send + Unpin>;
 
 /// The lines of a daemon's answer.
 ///
-/// The client sends nothing after its request, but keeps the writer open. If the writer were closed, the daemon would
+/// The client sends nothing during an answer, but keeps the writer open. If the writer were closed, the daemon would
 /// assume that the client has disconnected.
 pub(crate) struct AnswerLines {
     lines: Lines<BufReader<BoxedReader>>,
-    _writer: BoxedWriter,
+    writer: BoxedWriter,
+    /// Whether the answer has ended, and its relay waits for another request.
+    is_relay_idle: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -74,6 +78,7 @@ pub(crate) struct AllNodesClient {
     /// of `wait_for_daemon` share this list, so that the API server gets only one request.
     latest_members: Mutex<(Ktime, Vec<FleetMember>)>,
     pub(crate) silent: SilentNodes,
+    pub(crate) idle: IdleRelays,
 }
 
 /// Returns the flags that make the commands of a fix act on this cluster.
@@ -85,7 +90,7 @@ pub(crate) fn cluster_flags(target: &ApiTarget) -> ClusterFlags {
 /// Sends a request to the daemon of this node. Returns its answer.
 pub(crate) async fn send_request(socket: &Path, request: &Request) -> Result<AnswerLines, CommandError> {
     let (reader, writer) = connect(socket).await.map_err(|error| socket_error(socket, &error))?;
-    AnswerLines::request(reader, writer, request).await.map_err(|error| socket_error(socket, &error))
+    AnswerLines::new(reader, writer).request(request, None).await.map_err(|error| socket_error(socket, &error))
 }
 
 #[cfg(unix)]
@@ -113,17 +118,32 @@ async fn request_line(socket: &Path, request: &Request) -> Result<String, Comman
 }
 
 impl AnswerLines {
-    /// Sends a request through an open connection to a daemon.
-    async fn request(reader: BoxedReader, mut writer: BoxedWriter, request: &Request) -> io::Result<Self> {
-        writer.write_all(request.to_line().as_bytes()).await?;
-        writer.flush().await?;
-        Ok(Self { lines: BufReader::new(reader).lines(), _writer: writer })
+    fn new(reader: BoxedReader, writer: BoxedWriter) -> Self {
+        Self { lines: BufReader::new(reader).lines(), writer, is_relay_idle: false }
+    }
+
+    async fn request(mut self, request: &Request, prefix: Option<char>) -> io::Result<Self> {
+        let line = String::from_iter(prefix) + &request.to_line();
+        self.writer.write_all(line.as_bytes()).await?;
+        self.writer.flush().await?;
+        Ok(Self { is_relay_idle: false, ..self })
+    }
+
+    /// Returns the error of the relay after an answer that has ended too early.
+    pub(crate) async fn read_error(self, mut process: ExecProcess) -> Option<String> {
+        if self.is_relay_idle { None } else { Some(process.read_errors().await).filter(|error| !error.is_empty()) }
     }
 
     /// Returns the next line, or `None` once the daemon has closed the stream.
     pub(crate) async fn next(&mut self) -> Result<Option<String>, CommandError> {
+        if self.is_relay_idle {
+            return Ok(None);
+        }
         let line = match self.lines.next_line().await {
-            Ok(line) => line,
+            Ok(line) => {
+                self.is_relay_idle = line.as_ref().is_some_and(|line| line.ends_with(ANSWER_END));
+                line.filter(|_| !self.is_relay_idle)
+            }
             Err(error) if matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe) => None,
             Err(error) => return Err(CommandError::unavailable(anyhow!("cannot read from the daemon: {error}"))),
         };
@@ -327,14 +347,15 @@ impl AllNodesClient {
         let fleet = Fleet::open(target, namespace.to_owned()).await.map_err(fleet_error)?;
         let members = fleet.members().await.map_err(fleet_error)?;
         let (cluster, slots) = (cluster_flags(target), Semaphore::new(MAX_PARALLEL_REQUESTS));
-        Ok(Self { fleet, cluster, members, slots, latest_members: Mutex::default(), silent: SilentNodes::default() })
+        let (silent, idle) = Default::default();
+        Ok(Self { fleet, cluster, members, slots, latest_members: Mutex::default(), silent, idle })
     }
 
     /// Returns another client with the same connection and the same daemons.
     pub(crate) fn share(&self) -> Self {
         let (fleet, cluster, members) = (self.fleet.clone(), self.cluster.clone(), self.members.clone());
         let (slots, silent) = (Semaphore::new(MAX_PARALLEL_REQUESTS), self.silent.clone());
-        Self { fleet, cluster, members, slots, latest_members: Mutex::default(), silent }
+        Self { fleet, cluster, members, slots, latest_members: Mutex::default(), silent, idle: self.idle.clone() }
     }
 
     pub(crate) fn proxy_reader(&self) -> ProxyReader {
@@ -387,9 +408,16 @@ impl AllNodesClient {
         request: &Request,
     ) -> Result<(AnswerLines, ExecProcess), String> {
         let answer = async {
+            let prefix = self.idle.is_keeping().then_some(STAY);
+            if let Some((lines, process)) = self.idle.take(&member.pod)
+                && let Ok(lines) = lines.request(request, prefix).await
+            {
+                return Ok((lines, process));
+            }
             let ExecSession { writer, reader, process } =
                 self.fleet.connect(member).await.map_err(|error| error.to_string())?;
-            let lines = AnswerLines::request(reader, writer, request).await.map_err(|error| error.to_string())?;
+            let lines =
+                AnswerLines::new(reader, writer).request(request, prefix).await.map_err(|error| error.to_string())?;
             Ok((lines, process))
         };
         self.silent.wait_for(&member.node, answer).await?
@@ -397,20 +425,18 @@ impl AllNodesClient {
 
     async fn request_line(&self, member: &FleetMember, request: &Request) -> Result<String, CommandError> {
         let _slot = self.slot().await;
-        let (mut lines, mut process) =
+        let (mut lines, process) =
             self.send_request(member, request).await.map_err(|why| missing_node(member, &why))?;
         let next = self.silent.wait_for(&member.node, lines.next()).await;
         // The first `?` handles a timeout, which becomes the error "node ... is missing". The second `?` returns other
         // errors unchanged, such as a refusal by the daemon.
-        match next.map_err(|why| missing_node(member, &why))?? {
-            Some(line) => Ok(line),
-            None => match process.read_errors().await {
-                error if error.is_empty() => {
-                    Err(missing_node(member, "its daemon closed the connection without an answer"))
-                }
-                error => Err(missing_node(member, &error)),
-            },
-        }
+        let Some(line) = next.map_err(|why| missing_node(member, &why))?? else {
+            let error = lines.read_error(process).await;
+            let why = error.as_deref().unwrap_or("its daemon closed the connection without an answer");
+            return Err(missing_node(member, why));
+        };
+        self.idle.keep(&member.pod, lines, process).await;
+        Ok(line)
     }
 }
 

@@ -362,7 +362,7 @@ async fn read_daemon(
     sent: &mut SentRecords,
 ) -> Result<(), String> {
     let mut slot = nodes.slot().await;
-    let (lines, mut process) = nodes.send_request(member, &Request::Observe(request.clone())).await?;
+    let (lines, process) = nodes.send_request(member, &Request::Observe(request.clone())).await?;
     let mut stream = DaemonStream::new(lines, request);
     let mut is_in_backlog = request.backlog == Backlog::All;
     loop {
@@ -393,10 +393,12 @@ async fn read_daemon(
                 is_in_backlog = false;
                 NodeMessage::BacklogEnd
             }
-            StreamItem::End(StreamEnd::Complete) => return Ok(()),
+            StreamItem::End(StreamEnd::Complete) => {
+                nodes.idle.keep(&member.pod, stream.lines, process).await;
+                return Ok(());
+            }
             StreamItem::End(end) => {
-                let error = process.read_errors().await;
-                return Err(if error.is_empty() { end.to_string() } else { error });
+                return Err(stream.lines.read_error(process).await.unwrap_or_else(|| end.to_string()));
             }
         };
         if sender.send((member.node.clone(), message)).await.is_err() {

@@ -686,6 +686,19 @@ fn asks_each_of_a_thousand_nodes_once_and_the_nodes_of_the_subject_first() {
     assert!(log.most_waiting <= 64, "{} parallel requests", log.most_waiting);
 }
 
+#[test]
+#[cfg(target_os = "linux")]
+fn starts_one_relay_for_all_requests_to_a_node_unless_it_is_older() {
+    let journal = include_str!("../../../testing/data/tapes/basic/expected.jsonl");
+    let small = LargeFleet::with_records(2, journal.lines().map(str::to_owned).collect());
+    let args = ["data/db", "--all-nodes", "--since", "2026-11-24T04:00:00Z", "-o", "json"];
+    let answer = answer(&command(&args).env("KUBECONFIG", small.kubeconfig.path()).output().unwrap());
+    assert!(!answer.to_string().contains("is missing"), "{answer:#}");
+    let log = small.fleet.log();
+    let older = log.requests.iter().filter(|(pod, _)| pod == "mesh-tracer-1").count();
+    assert!(older > 1 && log.requests.len() > older + 1 && log.execs == older + 1, "{log:?}");
+}
+
 /// The simulated daemons end each stream after the backlog. `observe` treats this like a restart of all 1,000 daemons,
 /// and waits for their replacements.
 #[test]

@@ -53,6 +53,8 @@ pub struct RequestLog {
     pub most_waiting: usize,
     /// The number of requests for a list of pods.
     pub lists: usize,
+    /// The number of relays that were started.
+    pub execs: usize,
     waiting: usize,
 }
 
@@ -136,7 +138,8 @@ fn answer_request(
     Ok(response)
 }
 
-/// Reads a request from the stdin of one exec, and answers on its stdout.
+/// Reads requests from the stdin of one exec, and answers on its stdout. The relay of node 1 never stays, like that of
+/// an older release.
 async fn relay(
     mut socket: WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>,
     pod: &str,
@@ -146,25 +149,31 @@ async fn relay(
     {
         let mut log = lock(log);
         log.waiting += 1;
+        log.execs += 1;
         log.most_waiting = log.most_waiting.max(log.waiting);
     }
     tokio::time::sleep(daemons.exec_time).await;
-    let mut line = Vec::new();
-    while !line.ends_with(b"\n") {
-        match socket.next().await.context("the client sends no request")?? {
-            Message::Binary(data) if data.first() == Some(&STDIN) => line.extend_from_slice(&data[1..]),
-            _ => {}
+    lock(log).waiting -= 1;
+    loop {
+        let mut line = Vec::new();
+        while !line.ends_with(b"\n") {
+            match socket.next().await.context("the client sends no request")?? {
+                Message::Binary(data) if data.first() == Some(&STDIN) => line.extend_from_slice(&data[1..]),
+                _ => {}
+            }
+        }
+        let request: Value = serde_json::from_slice(&line).context("the request is not JSON")?;
+        let stays = line.starts_with(b"\r") && pod != "mesh-tracer-1";
+        let answer = (daemons.answer(pod, &request) + if stays { "\x04\n" } else { "" }).into_bytes();
+        lock(log).requests.push((pod.to_owned(), request));
+        for chunk in answer.chunks(64 << 10) {
+            let message = [&[STDOUT], chunk].concat();
+            socket.send(Message::Binary(MessageBytes::from(message))).await?;
+        }
+        if !stays {
+            return Ok(socket.close(None).await?);
         }
     }
-    let request: Value = serde_json::from_slice(&line).context("the request is not JSON")?;
-    let answer = daemons.answer(pod, &request).into_bytes();
-    lock(log).requests.push((pod.to_owned(), request));
-    lock(log).waiting -= 1;
-    for chunk in answer.chunks(64 << 10) {
-        let message = [&[STDOUT], chunk].concat();
-        socket.send(Message::Binary(MessageBytes::from(message))).await?;
-    }
-    Ok(socket.close(None).await?)
 }
 
 impl SimulatedDaemons {

@@ -2,6 +2,7 @@
 
 use super::journal_search;
 use super::tapes::SearchedTapes;
+use crate::client::idle_relays::IdleRelays;
 use crate::client::{DaemonClient, SilentNodes, is_unknown_request};
 use crate::records::{
     JournalIndex, RecordSource, RecordStore, RecordStream, StreamEnd, StreamItem, find_deleted_namespaces, tape_answers,
@@ -48,7 +49,7 @@ impl<'s> SearchedSource<'s> {
         let tapes = if let RecordSource::Tape(paths) = records { Some(SearchedTapes::new(paths)) } else { None };
         let mut daemons = records.daemons().await?;
         if let Some(DaemonClient::AllNodes(nodes)) = &mut daemons {
-            nodes.silent = SilentNodes::remembering();
+            (nodes.silent, nodes.idle) = (SilentNodes::remembering(), IdleRelays::keeping());
         }
         Ok(Self { records, journals, tapes, daemons, patience, lapses: RefCell::default() })
     }
