@@ -107,7 +107,7 @@ pub enum Command {
     /// Print the roles that `run --kube` needs, for `kubectl apply`
     #[command(before_help = "  mesh-tracer rbac --istio-namespace istio-system | kubectl apply -f -")]
     Rbac(RbacArgs),
-    /// Pass a request from stdin to the daemon. `--all-nodes` runs this in the pod of each daemon
+    /// Pass requests from stdin to the daemon. `--all-nodes` runs this in the pod of each daemon
     #[command(hide = true)]
     Relay {
         /// Connect to the daemon at this path

@@ -82,6 +82,9 @@ pub struct SurveyedService {
     pub host: Name,
     /// The first workloads whose pods it selects, as `namespace/name`.
     pub workloads: BTreeSet<String>,
+    /// Whether it has a ready endpoint.
+    #[serde(default)]
+    pub is_ready: bool,
     /// The addresses of all ready endpoints. Empty if there are more than 64, or if Envoys do not choose among them.
     pub endpoints: BTreeSet<IpAddr>,
 }

@@ -34,6 +34,7 @@ async fn main() -> Result<(), ConnectError> {
         reads_log: true,
         reads_counters: true,
         hosts: values("host=").map(str::to_owned).collect(),
+        scheme: None,
         services: values("service=").map(str::to_owned).collect(),
     };
     let questions: Vec<_> = found.iter().flatten().flatten().filter_map(ProxyPod::proxy).map(ask).collect();

@@ -4,6 +4,7 @@
 
 use super::proxies::ProxyReader;
 use super::watch::{ApiError, ApiTarget, ConnectError, create_client, follow_retry_after};
+use futures_util::future::{BoxFuture, FutureExt, OptionFuture};
 use k8s_openapi::api::core::v1::{NodeAffinity, Pod};
 use kube::Client;
 use kube::api::{Api, ApiResource, AttachParams, AttachedProcess, ListParams, Object};
@@ -72,6 +73,8 @@ pub struct ExecSession {
 /// The process in the daemon's pod. Dropping this value closes the connection.
 pub struct ExecProcess {
     errors: Box<dyn AsyncRead + Send + Unpin>,
+    /// Ready once the process or the connection has ended.
+    end: BoxFuture<'static, ()>,
     _process: AttachedProcess,
 }
 
@@ -145,12 +148,18 @@ impl Fleet {
         let (Some(writer), Some(reader), Some(errors)) = (process.stdin(), process.stdout(), process.stderr()) else {
             return Err(exec_error("the API server opened no streams".to_owned()));
         };
-        let process = ExecProcess { errors: Box::new(errors), _process: process };
+        let end = OptionFuture::from(process.take_status()).map(drop).boxed();
+        let process = ExecProcess { errors: Box::new(errors), end, _process: process };
         Ok(ExecSession { writer: Box::new(writer), reader: Box::new(reader), process })
     }
 }
 
 impl ExecProcess {
+    /// Returns the process unless it is known to have ended. A write to its input would not show that.
+    pub fn if_running(mut self) -> Option<Self> {
+        (&mut self.end).now_or_never().is_none().then_some(self)
+    }
+
     /// Returns the error output of the process. Waits until the output ends, or until `MAX_ERROR_BYTES` are read.
     pub async fn read_errors(&mut self) -> String {
         let mut output = Vec::new();

@@ -25,6 +25,8 @@ pub struct ProxyQuestion {
     pub reads_counters: bool,
     /// The hosts whose virtual hosts are wanted, without a port.
     pub hosts: Vec<String>,
+    /// `http` or `https`, if only the virtual hosts of such servers of a gateway are wanted.
+    pub scheme: Option<&'static str>,
     /// The full host names of the Services whose clusters and endpoints are wanted.
     pub services: Vec<String>,
 }

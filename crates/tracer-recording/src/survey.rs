@@ -215,11 +215,18 @@ fn survey_service(index: &Index, service: &RegistryService, as_of: Ktime) -> Opt
         pods.filter(|pod| !pod.gone && !service.selector.is_empty() && service.selector.selects(&pod.labels));
     let workloads: BTreeSet<_> = selected.map(|pod| name_workload(pod)).collect();
     let mut endpoints = find_ready(index, service, as_of);
+    let is_ready = !endpoints.is_empty();
     if endpoints.len() > MAX_ENDPOINTS || service.is_headless() || service.waypoint.is_some() {
         endpoints.clear();
     }
     let (name, host) = (service.key.to_string(), service.hostname.clone());
-    Some(SurveyedService { name, host, workloads: workloads.into_iter().take(MAX_WORKLOADS).collect(), endpoints })
+    Some(SurveyedService {
+        name,
+        host,
+        workloads: workloads.into_iter().take(MAX_WORKLOADS).collect(),
+        is_ready,
+        endpoints,
+    })
 }
 
 fn find_ready(index: &Index, service: &RegistryService, as_of: Ktime) -> BTreeSet<std::net::IpAddr> {

@@ -39,7 +39,7 @@ fn check_silence(scenario: &Scenario, answer: &Value, problems: &[Value]) -> Res
         ensure!(gaps == ["grpc-status"], "the gaps are {gaps:?}");
         return Ok(());
     }
-    // A gateway that ends TLS is always a gap.
+    // A gateway that ends TLS is a gap on tapes, which lack its log.
     let is_clear = answer["conclusion"] == "clear" || scenario.gateway.is_some();
     ensure!(is_clear, "not `no problems`: {}", answer["gaps"]);
     Ok(())

@@ -35,7 +35,7 @@ impl IdleRelays {
 
     pub(super) fn take(&self, pod: &str) -> Option<(AnswerLines, ExecProcess)> {
         let (lines, process, since) = self.0.as_ref()?.lock().ok()?.remove(pod)?;
-        (clock::ktime().since(since) < MAX_STAY / 3).then_some((lines, process))
+        (clock::ktime().since(since) < MAX_STAY / 3).then_some((lines, process.if_running()?))
     }
 
     /// Keeps a relay whose answer was read, if it stays.

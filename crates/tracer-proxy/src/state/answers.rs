@@ -48,7 +48,11 @@ impl AdminRequest {
                 format!("/clusters?filter=.*({}).*", patterns.join("%7C"))
             }
             // A mask cannot select fields inside the list of virtual hosts.
-            Self::Routes => dump("route_configs", "route_config.name,route_config.virtual_hosts"),
+            Self::Routes => {
+                // The name of a gateway's configuration begins with its scheme (Istio's `gatewayRDSRouteName`).
+                let filter = question.scheme.map(|scheme| format!("&name_regex={scheme}%5B.%5D.*")).unwrap_or_default();
+                dump("route_configs", "route_config.name,route_config.virtual_hosts") + &filter
+            }
         }
     }
 }

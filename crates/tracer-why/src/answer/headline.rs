@@ -25,9 +25,10 @@ pub(super) fn summarize(concluded: &ConcludedAnswer, format: &dyn Fn(Timestamp) 
     };
     let tries = troubles.iter().filter(|problem| problem.is_hidden_by_retries()).map(|problem| problem.count);
     let errors = count(tries.fold(0, u64::saturating_add), "error");
+    let further = troubles.iter().filter(|problem| problem.downstream && problem.first_hop_count == 0).count();
     let summary = match troubles.iter().filter(|problem| problem.is_hidden_by_retries()).count() {
         0 => summary,
-        hidden if hidden == troubles.len() => format!("retries hid {errors} from the clients"),
+        hidden if hidden + further == troubles.len() => format!("retries hid {errors} from the clients"),
         _ => format!("{summary}; retries hid {errors}"),
     };
     if !unseen.is_empty() {

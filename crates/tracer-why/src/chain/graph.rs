@@ -105,9 +105,13 @@ impl CallGraph {
         problems: &'p [Problem],
     ) -> impl Iterator<Item = (usize, &'p FailureTrack)> {
         let is_first = |index: usize| {
-            self.parents[index]
-                .iter()
-                .all(|parent| problems[*parent].is_only_predicted() || problems[*parent].is_hidden_by_retries())
+            let (is_own, parents) = (!problems[index].downstream, &self.parents[index]);
+            let is_uncounted =
+                |own: &usize| problems[*own].is_only_predicted() || is_own && problems[*own].is_hidden_by_retries();
+            // A path can leave the subject and return to it.
+            let is_aside = |own: &usize| problems[*own].downstream || problems[*own].is_hidden_by_retries();
+            parents.iter().all(is_uncounted)
+                || is_own && parents.iter().all(is_aside) && self.find_above(&[index]).iter().all(is_aside)
         };
         let linked = self.linked.iter().filter(move |(index, _)| is_first(*index));
         linked.filter_map(|(index, track)| Some((*index, &problems[*index].tracks[(*track)?])))
@@ -183,7 +187,7 @@ fn find_edges(problems: &[Problem], services: &[SurveyedService]) -> Vec<Vec<Edg
             edges.extend(found.map(|problem| Edge { problem, track: None, link: HopLink::Proxy }));
         }
         let mut services = services.iter().filter(|own| servers.contains(&*own.name)).peekable();
-        let is_ready_now = lacks_endpoints(problem) && services.clone().any(|own| !own.endpoints.is_empty());
+        let is_ready_now = lacks_endpoints(problem) && services.clone().any(|own| own.is_ready);
         if !can_relay(problem) || services.peek().is_some() && services.all(|own| is_fault_of_service(problem, own)) {
             return edges;
         }

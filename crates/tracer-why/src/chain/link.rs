@@ -108,7 +108,7 @@ pub(super) fn lacks_endpoints(problem: &Problem) -> bool {
 /// Returns whether the problem's Service lacks endpoints for another cause than unready pods, such as a selector or a subset.
 pub(super) fn is_fault_of_service(problem: &Problem, service: &SurveyedService) -> bool {
     // Without a prediction, the pods may have become ready after the failures.
-    let has_ready_pods = problem.witnesses.contains(&Witness::Prediction) && !service.endpoints.is_empty();
+    let has_ready_pods = problem.witnesses.contains(&Witness::Prediction) && service.is_ready;
     lacks_endpoints(problem) && (service.workloads.is_empty() || has_ready_pods)
 }
 
@@ -185,11 +185,15 @@ fn has_worked_until(track: &FailureTrack, start: Timestamp) -> bool {
 fn compare_onsets(errors: Onset, calls: Onset, problem: &Problem, track: &FailureTrack) -> HopLink {
     let worked_before = has_worked_until(track, calls.time);
     let lead = errors.time.duration_since(calls.time);
+    // Another client can keep the problem failing.
+    let works_again = track.has_recovered && calls.last.duration_until(errors.last) > MIN_SILENCE;
     let has_ended = calls.last.duration_until(errors.time) > NEAR.max(calls.interval * 2)
-        || problem.state != ProblemState::Failing
+        || (problem.state != ProblemState::Failing || works_again)
             && calls.last.duration_until(errors.last) > MAX_LAG.max(calls.interval * 2);
     // A workload that gets few requests shows its first error late.
     let tolerance = NEAR.max(errors.interval * 2);
+    // The calls of some replicas can break later than those of the first.
+    let has_spread = calls.is_seen && !track.has_recovered && has_worked_until(track, errors.time);
     // A new connection that works would have a record.
     let is_in_back_off = worked_before
         && !track.has_recovered
@@ -205,7 +209,7 @@ fn compare_onsets(errors: Onset, calls: Onset, problem: &Problem, track: &Failur
         HopLink::Throughout
     } else if lead <= tolerance {
         HopLink::Together
-    } else if worked_before && lead <= MAX_LEAD {
+    } else if (worked_before || has_spread) && lead <= MAX_LEAD {
         HopLink::Earlier
     } else {
         HopLink::Older

@@ -97,6 +97,12 @@ impl Successes {
         find(self.times.get(&call), last).max(find(self.first_times.get(&without_pods(call, true)), first))
     }
 
+    /// Returns whether the call has worked after `time`, also from a new pod of its client.
+    pub(crate) fn has_worked_after(&self, call: ObservedCall, time: Timestamp) -> bool {
+        let call = ObservedCall { payload: None, by_source: false, ..call };
+        self.find_after(call, time).or_else(|| self.find_successor(call, false, time)).is_some()
+    }
+
     /// Returns the first time after `time` at which the call began to work between other pods of the same workloads.
     fn find_successor(&self, call: ObservedCall, any_server: bool, time: Timestamp) -> Option<Timestamp> {
         first_after(self.first_times.get(&without_pods(call, any_server))?, time)

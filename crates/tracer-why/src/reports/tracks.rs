@@ -44,8 +44,8 @@ pub(super) fn find_tracks(
         track.times.sort_unstable();
         if let Some(((first, _), (last, _))) = track.times.first().zip(track.times.last()) {
             let calls = || reports.chunk_by(|one, next| one.call == next.call).map(|equal| equal[0].call);
-            let find_last = |end| calls().filter_map(|call| successes.find_last_before(call, *first, end)).max();
-            (track.last_worked, track.has_recovered) = (find_last(*last), find_last(Timestamp::MAX) > Some(*last));
+            track.last_worked = calls().filter_map(|call| successes.find_last_before(call, *first, *last)).max();
+            track.has_recovered = calls().any(|call| successes.has_worked_after(call, *last));
         }
         track
     };

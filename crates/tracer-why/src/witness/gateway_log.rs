@@ -99,7 +99,9 @@ pub(super) fn find_failures(inquiry: Inquiry<'_>, hearing: &Hearing) -> GatewayF
         let proxies = || hearing.proxies.iter().filter(|proxy| proxy.workload == *gateway);
         let entries = proxies()
             .flat_map(|proxy| proxy.log().into_iter().flat_map(|log| &log.entries).map(move |entry| (proxy, entry)));
-        let mut entries: Vec<_> = entries.filter(|(_, entry)| entry.is_http).collect();
+        let (mut entries, streams): (Vec<_>, Vec<_>) = entries.partition(|(_, entry)| entry.is_http);
+        let of_stream = streams.into_iter().rev().find_map(|(proxy, entry)| doubt_stream(inquiry, proxy, entry));
+        findings.doubts.extend(of_stream.map(|says| (gateway.clone(), says)));
         entries.sort_by_key(|(_, entry)| entry.time);
         let Some(oldest) = entries.first().map(|(_, entry)| entry.time) else { continue };
         let watched_since = proxies().filter_map(|proxy| proxy.log()?.covered_since).max().unwrap_or(oldest);
@@ -149,6 +151,16 @@ pub(super) fn find_failures(inquiry: Inquiry<'_>, hearing: &Hearing) -> GatewayF
         findings.doubts.extend(doubt.or(other).map(|says| (gateway.clone(), says)));
     }
     findings
+}
+
+/// Returns a sentence if this line of a TCP route may be a connection of the subject that did not reach its backend.
+fn doubt_stream(inquiry: Inquiry<'_>, proxy: &AskedProxy, entry: &AccessEntry) -> Option<String> {
+    let flag = ["UH", "UF", "UO", "NC"].into_iter().find(|flag| entry.flags.has(flag))?;
+    let backend = find_backend(entry);
+    let is_related = inquiry.relate(proxy, entry.server_name.as_deref(), backend) != Relation::Other
+        || entry.downstream_ip.is_some_and(|ip| inquiry.clients.contains(&ip));
+    (is_related && inquiry.range.contains(entry.time))
+        .then(|| format!("its log has a TCP connection to {} that failed with {flag}", backend.unwrap_or("a backend")))
 }
 
 impl<'e> Lines<'e> {

@@ -65,12 +65,17 @@ pub(crate) async fn hear_proxies(
     }
     let chosen = choose_pods(&hearing.pods, gateways, &names);
     for name in hearing.pods.iter().filter(|(_, pods)| pods.iter().any(|pod| pod.proxy().is_none())).map(|own| own.0) {
-        let error =
-            WitnessError::new(WitnessErrorKind::Absent, "their ztunnel is not among the pods that you may list");
+        let error = WitnessError::new(
+            WitnessErrorKind::Absent,
+            "their ztunnel was not found; that needs the right to list its pods",
+        );
         unheard.add(Witness::AccessLog, "not asked", &error, name.clone());
     }
-    // Envoy sends all its routes, so only the subject's own host is compared.
-    let host = host.filter(|host| survey.routes.iter().any(|route| route.gateway.host.as_deref() == Some(host)));
+    // Envoy sends whole route configurations, so only the subject's own host is compared.
+    let routes = || survey.routes.iter().filter(|own| own.gateway.host.as_deref() == host && !own.clusters.is_empty());
+    let host = host.filter(|_| routes().next().is_some());
+    let scheme =
+        ["https", "http"].into_iter().find(|own| routes().all(|route| route.url.split(':').next() == Some(own)));
     let to_question = |pod: &ProxyPod| {
         let (namespace, name, program) = pod.proxy()?;
         let is_gateway = pod.role == ProxyRole::Gateway;
@@ -83,6 +88,7 @@ pub(crate) async fn hear_proxies(
             reads_log: true,
             reads_counters: gateways.contains(&format!("{}/{}", pod.namespace, pod.workload)),
             hosts: host.filter(|_| is_gateway).map(str::to_owned).into_iter().collect(),
+            scheme,
             services: survey.services.iter().map(|service| service.host.to_string()).collect(),
         })
     };

@@ -108,10 +108,12 @@ fn merge(seen: &mut Problem, logged: Problem, count: u64) {
     (seen.first, seen.last) = (seen.first.min(logged.first), seen.last.max(logged.last));
     // The client got these errors, whatever the gateway has retried.
     seen.hidden_by_retries.get_or_insert(false);
-    seen.status = seen.status.or(logged.status);
-    if seen.responses.is_empty() {
+    // Inside TLS, the kernel can infer a flag, but no status.
+    let has_flag = |flag: &String| logged.responses.iter().any(|own| own.split([' ', ',']).any(|part| part == flag));
+    if seen.responses.is_empty() || seen.status.is_none() && seen.responses.iter().all(has_flag) {
         seen.responses = logged.responses;
     }
+    seen.status = seen.status.or(logged.status);
     if seen.hosts.is_empty() {
         seen.hosts = logged.hosts;
     }

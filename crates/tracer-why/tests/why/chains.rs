@@ -179,6 +179,7 @@ fn follows_a_service_to_a_workload_with_another_name() {
         name: "shop/api".to_owned(),
         host: "api".into(),
         workloads,
+        is_ready: false,
         endpoints: [].into(),
     });
     assert_eq!(tree(&world.ask("shop/user")), ["0 user>svc/api 60", "1 api-v2>db 60 Together"]);
@@ -355,7 +356,8 @@ fn connections_that_work_again_are_not_in_back_off() {
 fn an_empty_subset_is_not_blamed_on_calls_that_have_always_failed() {
     for (is_ready, expected) in [(true, "no-healthy-upstream"), (false, "refused")] {
         let mut world = World::with_site();
-        world.survey.services[0].endpoints.retain(|_| is_ready);
+        world.survey.services[0].endpoints.clear();
+        world.survey.services[0].is_ready = is_ready;
         world.calls(("user", "front"), (-900..NOW, 5), &rejected("no-healthy-upstream"));
         world.calls(("front", "stats"), (-900..NOW, 5), &rejected("refused"));
         assert_eq!(world.ask("shop/user").troubles[0].reason.as_deref(), Some(expected));
@@ -370,4 +372,40 @@ fn calls_that_work_again_are_no_cause_although_those_of_another_client_fail() {
     let answer = world.calls(("job", "db"), (200..NOW, 5), &rejected("refused")).ask("");
     let links: Vec<_> = answer.causes.iter().flat_map(|own| &own.path).filter_map(|hop| hop.link).collect();
     assert_eq!(links, [HopLink::Ended]);
+}
+
+/// Returns `fields` for a call of another pod of `front`.
+fn from_replica(mut fields: serde_json::Value) -> serde_json::Value {
+    fields["client"] = json!({ "ip": "10.9.9.9", "port": 80, "namespace": "shop", "pod": "front-1", "workload": "front", "mesh": "sidecar" });
+    fields
+}
+
+#[test]
+fn calls_that_recover_while_the_errors_go_on_have_ended_also_after_a_rollout() {
+    for working in [json!({}), from_replica(json!({}))] {
+        let mut world = failing_front();
+        world.calls(("front", "db"), (600..660, 5), &rejected("refused")).calls(
+            ("front", "db"),
+            (661..NOW, 5),
+            &working,
+        );
+        let answer = world.calls(("job", "db"), (600..NOW, 5), &rejected("refused")).ask("");
+        let links: Vec<_> = answer.causes.iter().flat_map(|own| &own.path).filter_map(|hop| hop.link).collect();
+        assert_eq!(links, [HopLink::Ended]);
+    }
+}
+
+#[test]
+fn calls_that_break_in_one_replica_after_another_are_the_cause() {
+    for (second, link) in [(460, HopLink::Earlier), (800, HopLink::Older)] {
+        let mut world = failing_front();
+        world.calls(("front", "db"), (300..400, 5), &json!({})).calls(
+            ("front", "db"),
+            (400..NOW, 5),
+            &rejected(DENIED),
+        );
+        world.calls(("front", "db"), (300..second, 5), &from_replica(json!({})));
+        world.calls(("front", "db"), (second..NOW, 5), &from_replica(rejected(DENIED)));
+        assert_eq!(world.ask("shop/user").causes[0].path[1].link, Some(link));
+    }
 }

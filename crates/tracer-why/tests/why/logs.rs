@@ -555,6 +555,7 @@ fn only_unready_pods_lead_from_a_predicted_route_to_calls_that_have_begun_to_fai
             name: "shop/cart".to_owned(),
             host: "cart.shop.svc.cluster.local".into(),
             workloads: (0..pods).map(|_| "shop/cart".to_owned()).collect(),
+            is_ready: ready > 0,
             endpoints: (0..ready).map(|_| address("cart")).collect(),
         });
         let answer = world.calls(("cart", "db"), (failed, 5), &rejected("authorization-denied")).ask(SITE);
@@ -612,4 +613,28 @@ fn calls_that_work_again_explain_no_predicted_route() {
         world.calls(("front", "db"), (300..NOW, 5), &rejected("refused"));
         assert_eq!(world.ask(SITE).causes.len(), causes, "{repaired}");
     }
+}
+
+#[test]
+fn a_failed_connection_of_a_tcp_route_leaves_the_gap_open() {
+    for (line, host, second, is_open) in [
+        ("- - UH - front", SITE, 800, true),
+        ("- - UH - front", SITE, -100, false),
+        ("- - - - front", SITE, 800, false),
+        ("- - NR filter_chain_not_found -", SITE, 800, false),
+        ("- - UF,URX - blog", "blog.example", 800, false),
+    ] {
+        let stream = AccessEntry { is_http: false, authority: None, server_name: Some(host.into()), ..entry(line) };
+        let answer = healthy_site().log("gateway", (second..second + 1, 1), &stream).ask(SITE);
+        assert_eq!(gaps(&answer), is_open.then_some("gateway-tls").as_slice(), "{line}");
+    }
+}
+
+#[test]
+fn the_log_adds_the_status_to_a_flag_that_the_kernel_has_inferred() {
+    let (mut world, mut timeout) = (healthy_site(), rejected("route-timeout"));
+    (timeout["scope"], timeout["failure"]) = (json!("failure"), json!({ "count": 1, "response_flag": "UT" }));
+    world.calls(("gateway", "front"), (800..NOW, 10), &timeout);
+    let answer = world.log("gateway", (800..NOW, 10), &entry("/home 504 UT response_timeout front")).ask(SITE);
+    assert_eq!(answer.troubles.iter().flat_map(|own| &own.responses).collect::<Vec<_>>(), ["504 UT"]);
 }

@@ -1,7 +1,7 @@
 //! The faults that proxies report of themselves.
 
 use crate::logs::{entry, healthy_site};
-use crate::world::{NOW, SITE, World, address, app_error, at, gaps, list, rejected};
+use crate::world::{NOW, SITE, World, address, app_error, at, gaps, list, rejected, route};
 use tracer_api::{PathChange, PathObject};
 use tracer_proxy::{
     CertificateRole, ClusterName, ConfigKind, ControlPlaneLink, LoadedCertificate, LoadedCluster, LoadedEndpoint,
@@ -205,5 +205,21 @@ fn a_certificate_of_the_future_is_a_fault() {
         load_certificate(own, SITE, 99_999);
         own.certificates.as_mut().unwrap()[0].valid_from = Some(at(valid_from));
         assert_eq!(world.ask(SITE).troubles.len(), faults);
+    }
+}
+
+#[test]
+fn a_gateway_is_asked_only_for_the_routes_that_are_compared() {
+    for (schemes, expected) in [(["https"; 2], Some("https")), (["http"; 2], Some("http")), (["https", "http"], None)] {
+        let mut world = healthy_site();
+        world.survey.routes.push(route("/cart", "cart"));
+        for (own, scheme) in world.survey.routes.iter_mut().zip(schemes) {
+            own.url = own.url.replace("https", scheme);
+        }
+        let mut redirect = route("/", "front");
+        (redirect.url, redirect.clusters) = (format!("http://{SITE}/old"), Vec::new());
+        world.survey.routes.push(redirect);
+        world.ask(SITE);
+        assert_eq!(world.asked.take()[0].scheme, expected);
     }
 }

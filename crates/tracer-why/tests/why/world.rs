@@ -34,8 +34,7 @@ pub(crate) struct World {
     /// What a daemon's simulation says about each problem.
     pub(crate) fix: FixReport,
     pub(crate) lapses: SourceLapses,
-    /// The pods whose proxies were asked.
-    pub(crate) asked: RefCell<Vec<String>>,
+    pub(crate) asked: RefCell<Vec<ProxyQuestion>>,
 }
 
 pub(crate) fn at(second: i64) -> Timestamp {
@@ -97,6 +96,7 @@ impl World {
             name: "shop/front".to_owned(),
             host: "front.shop.svc.cluster.local".into(),
             workloads: ["shop/front".to_owned()].into(),
+            is_ready: true,
             endpoints: [address("front")].into(),
         });
         world.add_proxy("gateway", "gateway-0");
@@ -272,7 +272,7 @@ impl WhySource for World {
     }
 
     async fn read_proxies(&self, questions: &[ProxyQuestion]) -> Vec<ProxyReport> {
-        self.asked.borrow_mut().extend(questions.iter().map(|question| question.pod.clone()));
+        self.asked.borrow_mut().extend_from_slice(questions);
         let report =
             |question: &ProxyQuestion| self.proxies.iter().find(|(pod, _)| pod.name == question.pod).unwrap().1.clone();
         questions.iter().map(report).collect()

@@ -1,6 +1,7 @@
 //! Searches tapes for the subject's records, and their facts for its pods and its path.
 
 use crate::records::{StreamEnd, open_tapes};
+use jiff::{SignedDuration, Timestamp};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -21,6 +22,8 @@ use tracer_why::reports::{SearchResult, Subject};
 /// The largest size of the records, and the largest number of tapes, that are kept for the next search.
 const MAX_KEPT_BYTES: usize = 64 << 20;
 const MAX_KEPT_TAPES: usize = 8;
+/// The facts of a tape that ends this long before the last one predict nothing.
+const MAX_AGE_OF_FACTS: SignedDuration = SignedDuration::from_mins(5);
 
 /// Tapes that are searched several times. Small ones are replayed only once.
 #[derive(Debug)]
@@ -144,9 +147,28 @@ impl<'s> SearchedTapes<'s> {
             }
             ControlFlow::Continue(())
         });
-        for (_, survey) in newest.into_values() {
+        for (mut survey, is_old) in sort_by_age(newest.into_values().collect()) {
+            survey.routes.iter_mut().filter(|_| is_old).for_each(|route| route.fault = None);
             all.merge(survey);
         }
         played.ok().map(|()| all)
+    }
+}
+
+/// Sorts items by the ends of their tapes, the newest first, and marks those whose facts are too old.
+fn sort_by_age<T>(mut items: Vec<(Option<Timestamp>, T)>) -> impl Iterator<Item = (T, bool)> {
+    items.sort_by_key(|(end, _)| std::cmp::Reverse(*end));
+    let oldest = items.first().and_then(|(end, _)| (*end)?.checked_sub(MAX_AGE_OF_FACTS).ok());
+    items.into_iter().map(move |(end, item)| (item, end < oldest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_tapes_that_end_together_with_the_last_one_predict() {
+        let ends = [0, 7200, 7100].map(|second| (Timestamp::from_second(second).ok(), second));
+        assert_eq!(sort_by_age(ends.into()).collect::<Vec<_>>(), [(7200, false), (7100, false), (0, true)]);
     }
 }

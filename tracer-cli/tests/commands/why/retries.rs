@@ -202,3 +202,20 @@ fn works_again_only_after_a_request_that_succeeded() {
     assert!(!works_again(record(&Flow { second: 5, id: 5, ..ROUTED })), "the last request failed");
     assert!(works_again(record(&Flow { second: 5, id: 7, ..ROUTED })), "the verdict on the last failure was slower");
 }
+
+#[test]
+fn the_calls_below_errors_that_retries_hid_count_only_for_their_own_client() {
+    let as_error = |value: &mut Value| value["symptom"]["code"] = json!("application-error");
+    let hidden = failure(&APP_ERROR, 20, |value| {
+        at_server(value);
+        as_error(value);
+    });
+    let below = failure(&Flow { client: "shop/web-0", server: "shop/mid-0", id: 7, ..APP_ERROR }, 5, as_error);
+    let mut lines = [vec![changed(&ROUTED, call_service), hidden, below], watched()].concat();
+    let [client, server] = ["shop/cart", "shop/web"].map(|subject| ask(&lines, subject));
+    assert_eq!((problems(&client).len(), &client["summary"]), (2, &json!("retries hid 20 errors from the clients")));
+    assert_eq!(server["summary"], "5 requests failed; retries hid 20 errors");
+    let back = Flow { client: "shop/mid-0", server: "shop/cart-0", id: 8, second: 10, ..REJECTED };
+    lines.push(failure(&back, 3, |_| ()));
+    assert_eq!(ask(&lines, "shop/cart")["summary"], "3 requests failed; retries hid 20 errors");
+}

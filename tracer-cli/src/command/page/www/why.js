@@ -120,10 +120,12 @@ function keyOf({ kind, verdict, row }) {
     @param {string} url @param {AbortSignal} signal
     @returns {Promise<PageAnswer | { error: string, refresh_seconds: ?number }>} */
 async function fetchAnswer(url, signal) {
+  const start = performance.now();
   try {
     const response = await fetch(url, { signal });
     const body = await response.json();
-    return response.ok ? body : { error: body.error, refresh_seconds: response.status === 400 ? null : RETRY_PAUSE };
+    const seconds = (performance.now() - start) / 1000;
+    return response.ok ? body : { error: body.error, refresh_seconds: response.status === 400 ? null : Math.max(RETRY_PAUSE, 10 * seconds) };
   } catch {
     return { error: "the server has not answered; is `mesh-tracer page` still running?", refresh_seconds: RETRY_PAUSE };
   }

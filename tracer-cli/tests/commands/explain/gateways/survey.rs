@@ -66,8 +66,8 @@ fn names_the_backends_and_the_object_that_lacks_a_path() {
     let whole = survey(&objects, &[]);
     assert_eq!((&whole.routes[0].gateway.backends[..], whole.tls_gateways.len()), (&["shop/web".to_owned()][..], 1));
     assert_eq!(
-        whole.services.iter().map(|own| (&*own.host, own.endpoints.len())).collect::<Vec<_>>(),
-        [("web.shop.svc.cluster.local", 1)]
+        whole.services.iter().map(|own| (&*own.host, own.is_ready, own.endpoints.len())).collect::<Vec<_>>(),
+        [("web.shop.svc.cluster.local", true, 1)]
     );
     let of_paths = survey(&objects, &["/home", "/cart"]);
     assert_eq!(list_faults(&of_paths), ["/cart no-route"]);
