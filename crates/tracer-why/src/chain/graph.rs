@@ -106,12 +106,13 @@ impl CallGraph {
     ) -> impl Iterator<Item = (usize, &'p FailureTrack)> {
         let is_first = |index: usize| {
             let (is_own, parents) = (!problems[index].downstream, &self.parents[index]);
-            let is_uncounted =
-                |own: &usize| problems[*own].is_only_predicted() || is_own && problems[*own].is_hidden_by_retries();
+            let is_predicted = |own: &usize| problems[*own].is_only_predicted();
+            let is_hidden = |own: &usize| problems[*own].is_hidden_by_retries();
             // A path can leave the subject and return to it.
-            let is_aside = |own: &usize| problems[*own].downstream || problems[*own].is_hidden_by_retries();
-            parents.iter().all(is_uncounted)
-                || is_own && parents.iter().all(is_aside) && self.find_above(&[index]).iter().all(is_aside)
+            let is_aside = |own: &usize| problems[*own].downstream || is_hidden(own);
+            let is_detour = |own: &usize| is_own && is_aside(own) && self.find_above(&[*own]).iter().all(is_aside);
+            (is_own || parents.iter().any(is_predicted))
+                && parents.iter().all(|own| is_predicted(own) || is_hidden(own) || is_detour(own))
         };
         let linked = self.linked.iter().filter(move |(index, _)| is_first(*index));
         linked.filter_map(|(index, track)| Some((*index, &problems[*index].tracks[(*track)?])))

@@ -210,12 +210,15 @@ fn the_calls_below_errors_that_retries_hid_count_only_for_their_own_client() {
         at_server(value);
         as_error(value);
     });
-    let below = failure(&Flow { client: "shop/web-0", server: "shop/mid-0", id: 7, ..APP_ERROR }, 5, as_error);
+    let below = failure(&Flow { client: "shop/web-0", server: "shop/mid-0", id: 7, ..APP_ERROR }, 5, |value| {
+        as_error(value);
+        value["client"]["ip"] = json!("10.244.0.6");
+    });
     let mut lines = [vec![changed(&ROUTED, call_service), hidden, below], watched()].concat();
-    let [client, server] = ["shop/cart", "shop/web"].map(|subject| ask(&lines, subject));
+    let [client, both] = ["shop/cart", "--namespace=shop"].map(|subject| ask(&lines, subject));
     assert_eq!((problems(&client).len(), &client["summary"]), (2, &json!("retries hid 20 errors from the clients")));
-    assert_eq!(server["summary"], "5 requests failed; retries hid 20 errors");
+    assert_eq!(both["summary"], "5 requests failed; retries hid 20 errors");
     let back = Flow { client: "shop/mid-0", server: "shop/cart-0", id: 8, second: 10, ..REJECTED };
-    lines.push(failure(&back, 3, |_| ()));
+    lines.push(failure(&back, 3, |value| value["client"]["ip"] = json!("10.244.0.7")));
     assert_eq!(ask(&lines, "shop/cart")["summary"], "3 requests failed; retries hid 20 errors");
 }
