@@ -22,7 +22,7 @@ use tracer_why::reports::{SearchResult, Subject};
 /// The largest size of the records, and the largest number of tapes, that are kept for the next search.
 const MAX_KEPT_BYTES: usize = 64 << 20;
 const MAX_KEPT_TAPES: usize = 8;
-/// The facts of a tape that ends this long before the last one predict nothing.
+/// The facts of a tape that ends this long before another one with the same gateway predict nothing.
 const MAX_AGE_OF_FACTS: SignedDuration = SignedDuration::from_mins(5);
 
 /// Tapes that are searched several times. Small ones are replayed only once.
@@ -147,28 +147,55 @@ impl<'s> SearchedTapes<'s> {
             }
             ControlFlow::Continue(())
         });
-        for (mut survey, is_old) in sort_by_age(newest.into_values().collect()) {
-            survey.routes.iter_mut().filter(|_| is_old).for_each(|route| route.fault = None);
-            all.merge(survey);
-        }
+        all.merge(merge_by_age(newest.into_values().collect()));
         played.ok().map(|()| all)
     }
 }
 
-/// Sorts items by the ends of their tapes, the newest first, and marks those whose facts are too old.
-fn sort_by_age<T>(mut items: Vec<(Option<Timestamp>, T)>) -> impl Iterator<Item = (T, bool)> {
-    items.sort_by_key(|(end, _)| std::cmp::Reverse(*end));
-    let oldest = items.first().and_then(|(end, _)| (*end)?.checked_sub(MAX_AGE_OF_FACTS).ok());
-    items.into_iter().map(move |(end, item)| (item, end < oldest))
+/// Merges the surveys of tapes with these ends. A gateway's faults come from the last tapes that know its routes.
+fn merge_by_age(mut surveys: Vec<(Option<Timestamp>, PathSurvey)>) -> PathSurvey {
+    surveys.sort_by_key(|(end, _)| std::cmp::Reverse(*end));
+    let (mut all, mut last_ends) = (PathSurvey::default(), BTreeMap::new());
+    for (end, mut survey) in surveys {
+        for route in &mut survey.routes {
+            let last_end = *last_ends.entry(route.gateway.full_name()).or_insert(end);
+            route.fault.take_if(|_| end < last_end.and_then(|last| last.checked_sub(MAX_AGE_OF_FACTS).ok()));
+        }
+        all.merge(survey);
+    }
+    all
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tracer_api::{Fix, GatewayVisit, HostRoute, PathObject, RouteFault};
+
+    fn survey(end: i64, gateway: &str, is_broken: bool) -> (Option<Timestamp>, PathSurvey) {
+        let fault = RouteFault {
+            reason: "no-healthy-upstream".into(),
+            cause: None,
+            ended_at: None,
+            explanation: String::new(),
+            remedy: String::new(),
+            fix: Fix::default(),
+        };
+        let route = HostRoute {
+            url: "https://shop.example/".into(),
+            gateway: GatewayVisit { workload: gateway.into(), ..GatewayVisit::default() },
+            object: PathObject { kind: "HTTPRoute".into(), namespace: "shop".into(), name: "shop".into() },
+            clusters: Vec::new(),
+            any_host: false,
+            fault: is_broken.then(|| fault.into()),
+        };
+        (Timestamp::from_second(end).ok(), PathSurvey { routes: vec![route], ..PathSurvey::default() })
+    }
 
     #[test]
-    fn only_the_tapes_that_end_together_with_the_last_one_predict() {
-        let ends = [0, 7200, 7100].map(|second| (Timestamp::from_second(second).ok(), second));
-        assert_eq!(sort_by_age(ends.into()).collect::<Vec<_>>(), [(7200, false), (7100, false), (0, true)]);
+    fn only_a_much_later_tape_of_the_same_gateway_outdates_a_fault() {
+        for (end, gateway, has_fault) in [(7200, "edge", false), (100, "edge", true), (7200, "other", true)] {
+            let merged = merge_by_age(vec![survey(0, "edge", true), survey(end, gateway, false)]);
+            assert_eq!(merged.routes.iter().any(|route| route.fault.is_some()), has_fault, "{end} {gateway}");
+        }
     }
 }
