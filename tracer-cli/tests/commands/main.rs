@@ -11,6 +11,7 @@ mod explain;
 mod gaps;
 mod generated;
 mod gateway_guards;
+mod guard;
 mod hostile;
 mod impact;
 mod input_files;

@@ -1,0 +1,1 @@
+//! Tests which changes fail `impact --base`, and which findings are errors.

@@ -1,0 +1,1 @@
+//! Tests that all commands resolve a name alike, and the fixes that they print.

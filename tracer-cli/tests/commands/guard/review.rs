@@ -1,0 +1,1 @@
+//! Tests what a reviewer sees: SARIF, and the summary of a long answer.

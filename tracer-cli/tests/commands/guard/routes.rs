@@ -1,0 +1,1 @@
+//! Tests what routes and gateways do with a request.

@@ -1,0 +1,1 @@
+//! Tests common settings of a mesh, and older releases of Istio.
