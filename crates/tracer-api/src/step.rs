@@ -16,7 +16,7 @@ pub struct Step {
 }
 
 impl From<&outcome::Step> for Step {
-    fn from(outcome::Step { at, decision, because }: &outcome::Step) -> Self {
+    fn from(outcome::Step { at, decision, because, object: _ }: &outcome::Step) -> Self {
         Self { at: at.code().into(), says: decision.clone(), because: because.clone() }
     }
 }

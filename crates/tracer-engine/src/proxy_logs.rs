@@ -51,7 +51,8 @@ fn find_pods<'i>(index: &'i Index, record: &FlowRecord) -> Vec<(Component, &'i A
             HopTarget::OneOf(all) if known.is_none() => &all[..],
             _ => &[],
         };
-        let addresses = hop.via.iter().filter(|_| outcome.path.by_waypoint).chain(endpoints.iter().take(MAX_REPLICAS));
+        let addresses =
+            hop.via.iter().filter(|_| outcome.path.enters_waypoint()).chain(endpoints.iter().take(MAX_REPLICAS));
         behind.extend(addresses.filter_map(|to| index.pod_at(to.ip, as_of)));
     }
     let client = of_party(&record.client.identity).map(|pod| place(Component::SourceProxy, pod));

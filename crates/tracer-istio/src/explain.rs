@@ -355,7 +355,7 @@ fn describe_condition(index: &Index, call: &Call, outcome: &Outcome, as_of: Ktim
             format!("the proxy chooses {}", names.join(" or "))
         }
         Some(Hop { cluster: Some(cluster), .. }) => format!("the request takes the route to {}", cluster.host),
-        Some(_) if outcome.path.by_waypoint => "the waypoint forwards the call".to_owned(),
+        Some(_) if outcome.path.enters_waypoint() => "the waypoint forwards the call".to_owned(),
         Some(_) => "the proxy forwards the bytes unchanged".to_owned(),
         None => match (outcome.reason, outcome.path.proxy_answers) {
             (Reason::NoRoute | Reason::NoVirtualHost, _) => "no route matches".to_owned(),

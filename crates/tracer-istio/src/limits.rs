@@ -77,7 +77,7 @@ pub fn call_limits(index: &Index, call: &Call, outcomes: &[Outcome], as_of: Ktim
                 limits.services.push(service.key.clone());
             }
         }
-        let proxy = if path.by_waypoint {
+        let proxy = if path.enters_waypoint() {
             path.hop.iter().flat_map(|hop| &hop.via).find_map(|waypoint| index.pod_at(waypoint.ip, as_of))
         } else {
             client.filter(|pod| match *pod.enrolment {
@@ -94,7 +94,7 @@ pub fn call_limits(index: &Index, call: &Call, outcomes: &[Outcome], as_of: Ktim
             None if path.hop.is_some() => limits.add_mesh_pool(scope.mesh),
             None => {}
         }
-        if *proxy.enrolment == Enrolment::Gateway && !path.by_waypoint && !is_routed {
+        if *proxy.enrolment == Enrolment::Gateway && !path.enters_waypoint() && !is_routed {
             match cluster {
                 Some(cluster) => limits.add_gateway_timeouts(index, &cluster.host),
                 None => limits.add_gateway_backend(index, call.to),

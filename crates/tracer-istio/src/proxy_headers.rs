@@ -42,7 +42,7 @@ impl HiddenHeaders {
         as_of: Ktime,
     ) -> Self {
         let of_outcome = |Outcome { path, .. }: &Outcome| match (client, &path.hop) {
-            (Some(client), _) if path.http_chain && !path.by_waypoint => Self::of_pod(index, client),
+            (Some(client), _) if path.http_chain && !path.enters_waypoint() => Self::of_pod(index, client),
             (_, None) => Self::default(),
             (_, Some(hop)) => {
                 let endpoints = match &hop.to {
@@ -50,7 +50,7 @@ impl HiddenHeaders {
                     HopTarget::OneOf(endpoints) => endpoints,
                     HopTarget::Unknown => &[],
                 };
-                let addresses = if path.by_waypoint { &hop.via[..] } else { endpoints };
+                let addresses = if path.enters_waypoint() { &hop.via[..] } else { endpoints };
                 let pods = addresses.iter().take(MAX_ENDPOINTS).filter_map(|to| index.pod_at(to.ip, as_of));
                 let hidden = pods.map(|pod| Self::of_pod(index, pod)).reduce(Self::bitor);
                 // kube-proxy chooses the pod behind a Service's address, so only the mesh's setting is known.

@@ -22,6 +22,7 @@
 //! S2 to S6 describe sources with a sidecar. The modules `ambient` and `from_gateway` simulate sources that are in
 //! ambient mode or are gateways. The module `waypoint` simulates a waypoint between ztunnel and the destination (W1 to
 //! W4), and `gateway` a gateway on the way (G1 to G5 of `docs/gateways.md`).
+//! Sidecars, waypoints and gateways each find their own routes, and take them through the module `route`.
 //! The module `hop` turns the end of a path into an outcome. It uses the modules `causes`, `ztunnel_denial`,
 //! `findings`, `caveats` and `left_out` for the details.
 //! The module `dynamic_dns` replaces S5 and S6 if a sidecar looks up the request's Host in DNS and connects to the
@@ -31,6 +32,7 @@ pub mod outcome;
 
 mod context;
 mod source;
+mod route;
 mod first_bytes;
 pub(crate) mod shared_chain;
 mod dynamic_dns;

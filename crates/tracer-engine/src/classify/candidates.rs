@@ -262,7 +262,7 @@ impl DeviationHints {
         if is_delivered && (self.denied_by_message || (self.denied || may_be_proxy_answer) && has_policy) {
             deviations.push(Deviation::AuthorizationDenied);
         }
-        if path.by_waypoint {
+        if path.enters_waypoint() {
             self.add_waypoint_deviations(outcome, is_delivered, &mut deviations);
         }
         if self.app_mtls && sends_mesh_tls(outcome) || self.unread_request && may_send_mesh_tls(outcome) {
@@ -351,7 +351,7 @@ impl DeviationHints {
             Deviation::None => candidate.outcome.causes.clone(),
             Deviation::NoCertificate => Causes::from_slice(&[Cause::AppTls]),
             Deviation::InvalidRequest(_, cause) => Causes::from_iter(cause),
-            Deviation::ConnectFailed(Reason::StalePodIp) if candidate.outcome.path.by_waypoint => {
+            Deviation::ConnectFailed(Reason::StalePodIp) if candidate.outcome.path.enters_waypoint() => {
                 candidate.outcome.causes.clone()
             }
             Deviation::ConnectFailed(Reason::Refused) if self.app_refused && candidate.outcome.path.captured => {
@@ -477,7 +477,7 @@ pub(super) fn is_invalid_request_status(status: u16) -> bool {
 /// Returns the reason for a failed connect to this outcome's destination. If the destination redirects the SYN to a
 /// proxy, a refusal shows nothing about the application. In that case, the reason `AppNotListening` becomes `Refused`.
 fn connect_failure_at(outcome: &Outcome, reason: Reason) -> Reason {
-    if outcome.path.by_waypoint && outcome.reason == Reason::StalePodIp {
+    if outcome.path.enters_waypoint() && outcome.reason == Reason::StalePodIp {
         return Reason::StalePodIp;
     }
     let by_proxy = outcome.path.reaches_proxy();

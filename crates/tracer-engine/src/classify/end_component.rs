@@ -29,7 +29,7 @@ fn component_of_candidate(candidate: &CandidateOutcome<'_>, evidence: &EvidenceL
         Deviation::NoPayload => None,
         Deviation::AppNotListening | Deviation::AppNotReached(_) | Deviation::AppMtls => Some(Component::Application),
         Deviation::RefusedByWaypoint(_) => Some(Component::Waypoint),
-        Deviation::InvalidRequest(..) if path.http_chain && path.by_waypoint => Some(Component::Waypoint),
+        Deviation::InvalidRequest(..) if path.http_chain && path.enters_waypoint() => Some(Component::Waypoint),
         Deviation::InvalidRequest(..) if path.http_chain => Some(Component::SourceProxy),
         Deviation::AuthorizationDenied
         | Deviation::TokenRefused
@@ -37,7 +37,7 @@ fn component_of_candidate(candidate: &CandidateOutcome<'_>, evidence: &EvidenceL
         | Deviation::InvalidRequest(..) => Some(Component::DestinationProxy),
         Deviation::ConnectFailed(reason) => {
             match component_of_failed_connect(reason, evidence, path.captured, path.reaches_proxy()) {
-                Component::DestinationProxy if path.by_waypoint => Some(Component::Waypoint),
+                Component::DestinationProxy if path.enters_waypoint() => Some(Component::Waypoint),
                 component => Some(component),
             }
         }

@@ -97,7 +97,7 @@ fn by_arrival(ip: IpAddr, port: Option<u16>, candidate: &CandidateOutcome<'_>) -
     let path = &candidate.outcome.path;
     // The connection arrived from the address of the simulated client. This rules out a path through a waypoint,
     // because such a connection would arrive from the waypoint's address.
-    let Some(hop) = path.hop.as_ref().filter(|_| !path.by_waypoint) else { return true };
+    let Some(hop) = path.hop.as_ref().filter(|_| !path.enters_waypoint()) else { return true };
     let has_other_port = |to: &Endpoint| port.is_some_and(|port| to.port != port);
     match &hop.to {
         HopTarget::OriginalDst(to) => to.ip == ip && has_other_port(to),
@@ -138,7 +138,8 @@ fn is_refused_without_proxy(candidate: &CandidateOutcome<'_>) -> bool {
 fn by_hop_answer(tls: bool, candidate: &CandidateOutcome<'_>) -> bool {
     let begins_tls = candidate.outcome.path.hop.as_ref().is_some_and(|hop| hop.begins != HopBytes::AsSent);
     // A waypoint answers the ClientHello itself, whatever the destination does later.
-    let not_terminated = candidate.ends_with(ArrivalEnd::MtlsNotTerminated) && !candidate.outcome.path.by_waypoint;
+    let not_terminated =
+        candidate.ends_with(ArrivalEnd::MtlsNotTerminated) && !candidate.outcome.path.enters_waypoint();
     if tls { not_terminated && candidate.outcome.path.reaches_proxy() } else { begins_tls && !not_terminated }
 }
 
@@ -155,7 +156,10 @@ fn by_response(from: Responder, head: HttpResponse, candidate: &CandidateOutcome
         let status = if reason == Reason::TokenRefused { 401 } else { 403 };
         return head.status != status || !(from.is_proxy() || from == Responder::Unknown);
     }
-    if path.by_waypoint && from == Responder::ProxyAfterZtunnel && path.http_chain && by_waypoint_body(head, candidate)
+    if path.enters_waypoint()
+        && from == Responder::ProxyAfterZtunnel
+        && path.http_chain
+        && by_waypoint_body(head, candidate)
     {
         return true;
     }

@@ -72,7 +72,9 @@ pub(super) fn find_denied_port(remaining: &Candidates<'_>) -> Option<u16> {
 /// Returns the possible source addresses of the tunnel that arrives at the destination. If the call passes through a
 /// waypoint, these are the addresses of the waypoint's pods. Otherwise, the only address is `client`.
 fn tunnel_clients(outcome: &Outcome, client: IpAddr) -> SmallVec<[IpAddr; 2]> {
-    let Some(hop) = outcome.path.hop.as_ref().filter(|_| outcome.path.by_waypoint) else { return smallvec![client] };
+    let Some(hop) = outcome.path.hop.as_ref().filter(|_| outcome.path.enters_waypoint()) else {
+        return smallvec![client];
+    };
     hop.via.iter().map(|waypoint| waypoint.ip).collect()
 }
 
@@ -87,7 +89,8 @@ pub(super) fn is_failure_behind_waypoint(evidence: &EvidenceList<'_>, outcomes: 
         _ => false,
     };
     let mut outcomes = outcomes.iter().flat_map(|outcomes| outcomes.iter());
-    evidence.iter().any(is_connect_error) && outcomes.all(|outcome| outcome.path.by_waypoint && outcome.path.http_chain)
+    evidence.iter().any(is_connect_error)
+        && outcomes.all(|outcome| outcome.path.enters_waypoint() && outcome.path.http_chain)
 }
 
 fn may_be_denied(outcome: &Outcome) -> bool {

@@ -64,7 +64,7 @@ impl Classification {
         let Some(call) = self.only_call().filter(|_| is_unforwarded) else { return };
         let as_of = lookup_time(index, flow);
         let outcomes = walk_mesh(index, call, as_of);
-        if outcomes.iter().any(|outcome| outcome.path.http_chain || outcome.path.by_waypoint) {
+        if outcomes.iter().any(|outcome| outcome.path.http_chain || outcome.path.enters_waypoint()) {
             return;
         }
         let limits = call_limits(index, call, &outcomes, as_of);

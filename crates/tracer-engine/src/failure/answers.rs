@@ -114,11 +114,11 @@ fn find_proxies(case: &Case<'_>, head: HttpResponse) -> Vec<Proxy> {
     let mut proxies = Vec::new();
     if case.is_at_gateway {
         let mut on_route = Proxy::on_route(Component::SourceProxy, case.outcomes.iter(), head);
-        let has_waypoint = any(|own| own.path.by_waypoint && own.reason.class() == Class::Rejected)
-            || any(|own| own.path.by_waypoint) && !any(|own| own.path.reaches_envoy());
+        let has_waypoint = any(|own| own.path.enters_waypoint() && own.reason.class() == Class::Rejected)
+            || any(|own| own.path.enters_waypoint()) && !any(|own| own.path.reaches_envoy());
         let waypoint =
             has_waypoint.then_some(Proxy { component: Component::Waypoint, features: Features::ALL, ..on_route });
-        if has_waypoint && !any(|own| !own.path.by_waypoint) {
+        if has_waypoint && !any(|own| !own.path.enters_waypoint()) {
             on_route.prescribed = Prescribed::Never;
         }
         proxies.push(Proxy { features: Features::ALL, ..on_route });
@@ -127,7 +127,7 @@ fn find_proxies(case: &Case<'_>, head: HttpResponse) -> Vec<Proxy> {
         if case.outcomes.is_empty() {
             return vec![proxies[0], Proxy::at(Component::DestinationProxy).without([Feature::Routes])];
         }
-    } else if any(|outcome| outcome.path.by_waypoint) {
+    } else if any(|outcome| outcome.path.enters_waypoint()) {
         proxies.push(Proxy::on_route(Component::Waypoint, case.outcomes.iter(), head));
     } else if case.is_by_sidecar() && any(|outcome| outcome.path.http_chain || outcome.path.proxy_answers.is_some()) {
         proxies.push(Proxy::on_route(Component::SourceProxy, case.outcomes.iter(), head));
@@ -166,7 +166,7 @@ pub(super) fn app_error(case: &Case<'_>, shown: Option<Related<'_>>) -> Finding 
 /// Explains RST_STREAM or GOAWAY.
 pub(super) fn explain_reset(case: &Case<'_>) -> Finding {
     if matching_timeout(case).is_some() {
-        let by_waypoint = case.outcomes.iter().any(|outcome| outcome.path.by_waypoint);
+        let by_waypoint = case.outcomes.iter().any(|outcome| outcome.path.enters_waypoint());
         let by = if by_waypoint { Component::Waypoint } else { Component::SourceProxy };
         return Finding { response_flag: Some("UT"), written_by: Some(by), ..route_timeout(case, by) };
     }

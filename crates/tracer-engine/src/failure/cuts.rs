@@ -159,7 +159,7 @@ pub(super) fn idle_timeout(case: &Case<'_>) -> Option<Finding> {
     let upstream = case.closes(LegKind::Upstream).next();
     let ending = case.seen.ending.or_else(|| upstream?.clue.ending)?;
     let has_far_envoy = case.seen.role == SocketRole::Inbound
-        || case.outcomes.iter().any(|outcome| outcome.path.reaches_envoy() || outcome.path.by_waypoint);
+        || case.outcomes.iter().any(|outcome| outcome.path.reaches_envoy() || outcome.path.enters_waypoint());
     if !case.is_by_sidecar() && !has_far_envoy {
         return None;
     }

@@ -107,7 +107,7 @@ fn is_certain(case: &Case<'_>, form: ReplyForm) -> bool {
             && later
                 .any(|clue| clue.kind == ClueKind::UnreadReply(ReplyForm::Forwarded) && clue.peer == case.seen.server);
     let has_two_envoys = |Outcome { path, .. }: &Outcome| {
-        (path.by_waypoint || path.http_chain && case.is_by_sidecar()) && path.reaches_envoy()
+        (path.enters_waypoint() || path.http_chain && case.is_by_sidecar()) && path.reaches_envoy()
     };
     let shows_headers = |client| {
         HiddenHeaders::of_call(case.known.index, client, &case.outcomes, case.seen.at) == HiddenHeaders::default()

@@ -22,7 +22,7 @@ pub(super) struct LocalEnd {
 pub(super) fn find_local_end(index: &Index, call: &Call, as_of: Ktime) -> Option<LocalEnd> {
     if is_sidecar_address(call.to.ip) {
         let because = "a sidecar connects to its own application from this address".to_owned();
-        let step = Step { at: Component::Source, decision: format!("{} stays in the client's pod", call.to), because };
+        let step = Step::new(Component::Source, format!("{} stays in the client's pod", call.to), because);
         return Some(LocalEnd { reason: Reason::SidecarAddressDialled, cause: cause_by_port(call.to.port), step });
     }
     let (pod, container) = find_init_container(index, call, as_of)?;
@@ -32,7 +32,7 @@ pub(super) fn find_local_end(index: &Index, call: &Call, as_of: Ktime) -> Option
     is_redirected.then(|| {
         let decision =
             format!("{} is redirected to port {}, where no proxy listens yet", call.to, proxy.capture.outbound_port);
-        let step = Step { at: Component::Source, decision, because: describe_wait(pod, container) };
+        let step = Step::new(Component::Source, decision, describe_wait(pod, container));
         LocalEnd { reason: Reason::Refused, cause: Some(Cause::InitContainer), step }
     })
 }

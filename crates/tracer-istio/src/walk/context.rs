@@ -7,6 +7,7 @@ use super::outcome::{
 use crate::gap::GapKind;
 use crate::mesh::extensions::UsedRoutes;
 use crate::mesh::facts::{Enrolment, HttpRoute, Pod};
+use crate::mesh::gateway::ObjectField;
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::index::{AddressOwner, Index};
 use crate::mesh::network_policy::WireConnection;
@@ -34,6 +35,8 @@ pub(super) struct CallContext<'a> {
     pub(super) call: &'a Call,
     pub(super) to: Endpoint,
     pub(super) source: Option<&'a Arc<Pod>>,
+    /// The role of the source's proxy. The call of a waypoint or a gateway has that proxy's pod as its source.
+    pub(super) proxy: Component,
     /// The owner of the address in `to`, such as a pod, a Service or a node.
     pub(super) destination: AddressOwner<'a>,
     pub(super) caveats: Vec<Caveat>,
@@ -87,6 +90,8 @@ pub(super) struct SourceDecisions<'a> {
     pub(super) routes: Option<&'a HostRoutes>,
     /// The HTTP route of `routes` that the request took.
     pub(super) route: Option<&'a HttpRoute>,
+    /// The field of `routes` that forwards or ends the call.
+    pub(super) decided_by: Option<ObjectField>,
     /// Envoy's names for the route configuration and the virtual host that a request uses. They are needed to decide
     /// whether an EnvoyFilter or WasmPlugin affects the call, and are recorded only if such an object exists.
     pub(super) route_configuration: Option<UsedRoutes>,
@@ -193,6 +198,7 @@ impl<'a> CallContext<'a> {
             call,
             to,
             source,
+            proxy: Component::SourceProxy,
             destination,
             caveats,
             policies,
@@ -287,6 +293,7 @@ impl<'a, T: Trace> SourcePath<'a, T> {
                 host: HostMatch::NotCompared,
                 routes: None,
                 route: None,
+                decided_by: None,
                 route_configuration: None,
                 cluster: None,
                 by_outbound_policy: false,
@@ -307,6 +314,7 @@ impl SourceDecisions<'_> {
     pub(super) fn routing(&self) -> Routing {
         Routing {
             cluster: self.cluster.as_ref().map(ChosenCluster::envoy_cluster),
+            decided_by: self.decided_by.clone(),
             timeouts: self.route.map(|route| route.timeouts.clone()).unwrap_or_default(),
         }
     }
@@ -355,7 +363,15 @@ pub(super) fn is_in_mesh(pod: &Pod) -> bool {
 /// not need them and uses `NoSteps`, which never builds their texts.
 pub(super) trait Trace: Clone + Default {
     fn add_step<B: Display>(&mut self, at: Component, decision: impl FnOnce() -> String, because: impl FnOnce() -> B);
+    /// Sets the object of the last step, if there is one.
+    fn set_object(&mut self, object: &dyn Fn() -> Option<ObjectField>);
     fn into_steps(self) -> Vec<Step>;
+
+    /// Adds a step that a field of an object decides.
+    fn add_field_step(&mut self, at: Component, decision: &dyn Fn() -> String, field: &ObjectField) {
+        self.add_step(at, decision, || field);
+        self.set_object(&|| Some(field.clone()));
+    }
 }
 
 #[derive(Clone, Default)]
@@ -368,6 +384,8 @@ impl Trace for NoSteps {
     #[inline]
     fn add_step<B: Display>(&mut self, _: Component, _: impl FnOnce() -> String, _: impl FnOnce() -> B) {}
 
+    fn set_object(&mut self, _: &dyn Fn() -> Option<ObjectField>) {}
+
     fn into_steps(self) -> Vec<Step> {
         Vec::new()
     }
@@ -375,7 +393,13 @@ impl Trace for NoSteps {
 
 impl Trace for RecordedSteps {
     fn add_step<B: Display>(&mut self, at: Component, decision: impl FnOnce() -> String, because: impl FnOnce() -> B) {
-        self.0.push(Step { at, decision: decision(), because: because().to_string() });
+        self.0.push(Step::new(at, decision(), because().to_string()));
+    }
+
+    fn set_object(&mut self, object: &dyn Fn() -> Option<ObjectField>) {
+        if let (Some(step), Some(object)) = (self.0.last_mut(), object()) {
+            step.object = Some(object);
+        }
     }
 
     fn into_steps(self) -> Vec<Step> {

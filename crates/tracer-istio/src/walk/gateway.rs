@@ -11,7 +11,7 @@ use super::context::{CallContext, HopEndpoint, SourceCapture, SourcePath, Trace}
 use super::hop::{self, SourceEnd};
 use super::outcome::{
     ArrivalEnd, Call, CallSource, Caveat, ClientBytes, Component, DestinationArrival, GatewayPassage, MaybeKnown,
-    Outcome, Outcomes, Step,
+    Outcome, Outcomes,
 };
 use super::{access, left_out};
 use crate::gap::GapKind;
@@ -333,6 +333,7 @@ impl<'a> GatewayProxy<'_, 'a> {
             call: &call,
             to: self.address,
             source: Some(self.pod),
+            proxy: Component::Gateway,
             destination,
             caveats: Vec::new(),
             passed: &passed,
@@ -389,7 +390,7 @@ impl<'a> GatewayProxy<'_, 'a> {
         field: ObjectField,
         out: &mut Outcomes,
     ) {
-        path.source.trace.add_step(Component::SourceProxy, || self.describe(path.is_named, what), || &field);
+        path.source.trace.add_field_step(Component::Gateway, &|| self.describe(path.is_named, what), &field);
         path.passage.decided_by = Some(field);
         self.join(&path.passage, out, |ends| hop::end_at_source(onward, path.source, end, ends));
     }
@@ -404,7 +405,8 @@ impl<'a> GatewayProxy<'_, 'a> {
         out: &mut Outcomes,
     ) {
         let because = || field.as_ref().map_or_else(|| detail.clone(), |field| format!("{field}: {detail}"));
-        path.source.trace.add_step(Component::SourceProxy, || self.describe(path.is_named, what), because);
+        path.source.trace.add_step(Component::Gateway, || self.describe(path.is_named, what), because);
+        path.source.trace.set_object(&|| field.clone());
         let (server, route) = (server.or(path.passage.server), route.or(path.passage.route));
         let passage = GatewayPassage { decided_by: field, detail: Some(detail), server, route, ..path.passage };
         self.join(&passage, out, |ends| {
@@ -419,31 +421,37 @@ impl<'a> GatewayProxy<'_, 'a> {
 
     /// Joins each outcome of the gateway's own call with the part up to the gateway.
     ///
-    /// In the gateway's own call, `Component::SourceProxy` means the gateway. A delivered call keeps the verdict of its
-    /// first connection, as the record of that connection does.
+    /// A delivered call keeps the verdict of its first connection, as the record of that connection does.
     fn join(&self, passage: &GatewayPassage, out: &mut Outcomes, simulate: impl FnOnce(&mut Outcomes)) {
         let mut ends = Outcomes::new();
         simulate(&mut ends);
-        let rename = |at| if at == Component::SourceProxy { Component::Gateway } else { at };
         for onward in ends {
             let mut joined = self.arrived.clone();
             // The gateway's steps replace the one that says only that it gets the connection.
             joined.steps.pop_if(|step| step.at == Component::DestinationProxy);
-            joined.steps.extend(onward.steps.into_iter().map(|step| Step { at: rename(step.at), ..step }));
+            joined.steps.extend(onward.steps);
+            joined.path.proxies.push(Component::Gateway);
+            joined.path.proxies.extend(onward.path.proxies);
             joined.caveats.extend(onward.caveats.into_iter().filter(|caveat| !self.arrived.caveats.contains(caveat)));
             if onward.reason.class() == Class::Rejected {
                 (joined.reason, joined.causes) = (onward.reason, onward.causes);
             }
             joined.path.proxy_answers = onward.path.proxy_answers;
             joined.path.arrival = match &onward.path.hop {
-                Some(_) => onward.path.arrival.map(|arrival| DestinationArrival { at: rename(arrival.at), ..arrival }),
+                Some(_) => onward.path.arrival,
                 None => Some(DestinationArrival {
                     at: Component::Gateway,
                     ..DestinationArrival::at_proxy(ArrivalEnd::NotForwarded)
                 }),
             };
+            let decided_by = passage.decided_by.clone().or_else(|| onward.routing.decided_by.clone());
             joined.routing = onward.routing;
-            joined.gateways.push(GatewayPassage { hop: onward.path.hop, security: onward.security, ..passage.clone() });
+            joined.gateways.push(GatewayPassage {
+                decided_by,
+                hop: onward.path.hop,
+                security: onward.security,
+                ..passage.clone()
+            });
             joined.gateways.extend(onward.gateways);
             out.push(joined);
         }

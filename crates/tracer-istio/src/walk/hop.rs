@@ -13,7 +13,6 @@ use super::outcome::{
 };
 use super::{ambient, causes, caveats, findings, gateway, hop_steps, left_out, network_policy, unsimulated};
 use crate::mesh::facts::{Enrolment, Pod};
-use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::index::{AddressOwner, ServiceEndpoint, TlsModeLabel, UnknownReason};
 use crate::mesh::network_policy::WireCheck;
 use crate::mesh::proxy_scope::ProxyScope;
@@ -69,7 +68,7 @@ pub(super) fn end_at_source<'a, T: Trace>(
         source_sniffs: path.decisions.inspects,
         source_gives_up: gives_up,
         http_chain: path.decisions.took_http_chain,
-        by_waypoint: false,
+        proxies: SmallVec::new(),
         proxy_answers: status,
         hop: None,
         arrival: None,
@@ -80,20 +79,6 @@ pub(super) fn end_at_source<'a, T: Trace>(
     out.push(Outcome { reason, causes, security, sends, path: expected, routing, gateways, steps, caveats });
 }
 
-/// Adds the outcome of a request that a fault of its route aborts.
-pub(super) fn end_by_fault<'a, T: Trace>(
-    context: &CallContext<'a>,
-    mut path: SourcePath<'a, T>,
-    routes: &HostRoutes,
-    status: u16,
-    out: &mut Outcomes,
-) {
-    let decision = || format!("the route's fault.abort answers the request with {status}");
-    path.trace.add_step(Component::SourceProxy, decision, || routes);
-    let end = SourceEnd { cause: Some(Cause::FaultInjected), ..SourceEnd::answered(Reason::AnsweredByRoute, status) };
-    end_at_source(context, path, end, out);
-}
-
 /// Adds the outcome of a request whose form the source's proxy refuses.
 pub(super) fn end_by_refusal<'a, T: Trace>(
     context: &CallContext<'a>,
@@ -101,7 +86,7 @@ pub(super) fn end_by_refusal<'a, T: Trace>(
     refusal: &Mismatch<'a>,
     out: &mut Outcomes,
 ) {
-    refusal.add_step(Component::SourceProxy, &mut path.trace);
+    refusal.add_step(context.proxy, &mut path.trace);
     let (reason, cause) = refusal.reason();
     end_at_source(context, path, SourceEnd { reason, cause, status: refusal.status(), gives_up: false }, out);
 }
@@ -206,7 +191,7 @@ pub(super) fn end_at_dns_proxy<'a, T: Trace>(
         source_sniffs: false,
         source_gives_up: false,
         http_chain: false,
-        by_waypoint: false,
+        proxies: SmallVec::new(),
         proxy_answers: None,
         hop: Some(hop),
         arrival: Some(arrival),
@@ -304,6 +289,9 @@ fn evaluate_endpoint<'a, T: Trace>(
         }
         None => ArrivalDecision::without_proxy(ArrivalEnd::Delivered),
     };
+    if decision.arrival.end == ArrivalEnd::IdentityMismatch {
+        decision.arrival.at = context.proxy;
+    }
     let mut access = AccessCheck::default();
     let mut mismatch = mismatch::find_refusal_at_destination(context, path, endpoint, &decision);
     if mismatch.is_some() {
@@ -402,7 +390,7 @@ fn build_outcome<'a, T: Trace>(
         VisibleTarget::Unknown => (HopTarget::Unknown, Vec::new()),
     };
     let hop = Hop { to, via, begins, cluster: cluster.map(ChosenCluster::envoy_cluster) };
-    hop_steps::add_security_step(&mut path.trace, &hop, group[0]);
+    hop_steps::add_security_step(context.proxy, &mut path.trace, &hop, group[0]);
     let is_denied = reason == Reason::NetworkPolicyDenied;
     if reason != Reason::SelfCall {
         network_policy::describe(context, &mut path, checks, is_denied);
@@ -410,7 +398,7 @@ fn build_outcome<'a, T: Trace>(
     if !is_denied {
         hop_steps::add_arrival_step(context, &mut path, &hop, decision.as_ref(), &access, reason, group[0]);
     }
-    access.add_step(Component::DestinationProxy, &mut path.trace);
+    hop_steps::add_access_step(Component::DestinationProxy, &mut path.trace, &access);
     match (mismatch, &decision) {
         (Some(mismatch), Some(decision)) => mismatch.add_step(decision.arrival.at, &mut path.trace),
         (None, Some(decision))
@@ -434,7 +422,7 @@ fn build_outcome<'a, T: Trace>(
         source_sniffs: path.decisions.inspects,
         source_gives_up: false,
         http_chain: path.decisions.took_http_chain,
-        by_waypoint: false,
+        proxies: SmallVec::new(),
         proxy_answers: None,
         hop: Some(hop),
         arrival: decision.map(|decision| decision.arrival),

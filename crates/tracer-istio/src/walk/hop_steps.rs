@@ -1,17 +1,18 @@
 //! The last steps of `explain`: how the hop is secured, and what the destination decides.
 
-use super::access::AccessCheck;
+use super::access::{AccessCheck, Refusal};
 use super::context::{ArrivalDecision, CallContext, HopEndpoint, SourcePath, Trace};
 use super::outcome::{ArrivalEnd, Component, Hop, HopTarget};
 use super::{ambient, mismatch};
-use crate::mesh::facts::Enrolment;
+use crate::mesh::facts::{Enrolment, Kind};
+use crate::mesh::gateway::ObjectField;
 use crate::mesh::index::AddressOwner;
 use crate::mesh::peer_authentication::mode_name;
 use crate::mesh::xds::client_tls::HopEncryption;
 use crate::verdict::{Class, Reason};
 
 /// Adds the step with the security that the source's proxy chooses.
-pub(super) fn add_security_step(trace: &mut impl Trace, hop: &Hop, endpoint: &HopEndpoint<'_>) {
+pub(super) fn add_security_step(at: Component, trace: &mut impl Trace, hop: &Hop, endpoint: &HopEndpoint<'_>) {
     if let Some(choice) = endpoint.tls_choice {
         let what = match choice.encryption {
             HopEncryption::MeshTls => "mesh mTLS",
@@ -24,7 +25,7 @@ pub(super) fn add_security_step(trace: &mut impl Trace, hop: &Hop, endpoint: &Ho
             HopTarget::OneOf(addresses) => addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(" or "),
             HopTarget::Unknown => "an address from DNS".to_owned(),
         };
-        trace.add_step(Component::SourceProxy, || format!("to {}: {what}", to()), || choice);
+        trace.add_step(at, || format!("to {}: {what}", to()), || choice);
     }
 }
 
@@ -116,5 +117,21 @@ pub(super) fn add_arrival_step<T: Trace>(
                 None => "not a pod of this cluster",
             },
         );
+    }
+}
+
+/// Adds the step with the policy that decides, if there is one.
+pub(super) fn add_access_step(at: Component, trace: &mut impl Trace, access: &AccessCheck<'_>) {
+    access.add_step(at, trace);
+    trace.set_object(&|| access.refusal.map(find_refusing_field));
+}
+
+pub(super) fn find_refusing_field(refusal: Refusal<'_>) -> ObjectField {
+    match refusal {
+        Refusal::Token(key) => ObjectField::new(Kind::RequestAuthentication, key, "spec.jwtRules"),
+        Refusal::Denied(denial) => {
+            let rules = denial.rule.map_or_else(|| "spec.rules".to_owned(), |at| format!("spec.rules[{at}]"));
+            ObjectField::new(Kind::AuthorizationPolicy, denial.policy, rules)
+        }
     }
 }

@@ -2,7 +2,9 @@
 
 use super::context::{CallContext, HopEndpoint, PolicyUse, SourcePath, Trace, VisibleTarget};
 use super::outcome::{CallSource, Caveat, Component};
+use crate::mesh::facts::Kind;
 use crate::mesh::facts::Pod;
+use crate::mesh::gateway::ObjectField;
 use crate::mesh::index::AddressOwner;
 use crate::mesh::network_policy::{SideDecision, WireCheck, WireConnection, WireEnd, find_cut_lifelines};
 use crate::mesh::registry::ServiceRegistry;
@@ -123,6 +125,13 @@ fn add_steps(context: &CallContext<'_>, trace: &mut impl Trace, check: &WireChec
             SideDecision::Doubtful(doubt) if !is_denied => add("may be allowed", &|| doubt.to_string()),
             SideDecision::Doubtful(_) => add("may be denied", &denial),
             SideDecision::Denied => add("denied", &denial),
+        }
+        if is_denied && matches!(side.decision, SideDecision::Doubtful(_) | SideDecision::Denied) {
+            trace.set_object(&|| {
+                let policies = context.index.selecting_policies(&side.pod, side.direction);
+                let first = policies.into_iter().map(|policy| &policy.key).min()?;
+                Some(ObjectField::new(Kind::NetworkPolicy, first, format!("spec.{}", side.direction.field())))
+            });
         }
     }
 }

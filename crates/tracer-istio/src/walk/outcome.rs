@@ -165,6 +165,8 @@ pub struct Routing {
     /// The chosen cluster. Unlike [`Hop::cluster`], it is also set for a waypoint and for a cluster without endpoints.
     pub cluster: Option<EnvoyCluster>,
     pub timeouts: RouteTimeouts,
+    /// The field of a route that forwards or ends the call.
+    pub decided_by: Option<ObjectField>,
 }
 
 /// The connections and decisions that the kernel would show for an outcome. S1 to D3 are the steps of
@@ -180,9 +182,8 @@ pub struct ExpectedPath {
     /// The connection took the HTTP filter chain (S3). The proxy may then send the request over an upstream connection
     /// that was already open. So this path stays possible even if the kernel shows no new upstream connection.
     pub http_chain: bool,
-    /// The source's ztunnel sends the connection to a waypoint. The fields `http_chain` and `proxy_answers` then
-    /// describe the waypoint instead of the source's proxy.
-    pub by_waypoint: bool,
+    /// The waypoints and gateways that the call is sent to, in order.
+    pub proxies: PassedProxies,
     /// The HTTP status if the source's proxy itself answers, such as 404, or 301 for a redirect.
     pub proxy_answers: Option<u16>,
     /// The connection that leaves the source (S5, S6). `None` if the source's proxy opens no connection, for example
@@ -192,6 +193,8 @@ pub struct ExpectedPath {
     /// source's proxy, or if the connect fails.
     pub arrival: Option<DestinationArrival>,
 }
+
+pub type PassedProxies = SmallVec<[Component; 8]>;
 
 /// The connection between the source and the destination.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -289,6 +292,15 @@ pub struct Step {
     /// The object or default behind the decision, such as `ALLOW_ANY (mesh config)` or
     /// `PeerAuthentication search/default`.
     pub because: String,
+    /// The route, the server or the denying policy that `because` names.
+    pub object: Option<ObjectField>,
+}
+
+impl Step {
+    /// Creates a step without an object.
+    pub fn new(at: Component, decision: String, because: String) -> Self {
+        Self { at, decision, because, object: None }
+    }
 }
 
 /// A component on the path of a call. For a pod in ambient mode, the proxy is ztunnel.
@@ -366,9 +378,15 @@ impl DestinationArrival {
 }
 
 impl ExpectedPath {
+    /// Returns whether the source's proxy sends the connection to a waypoint. The fields `http_chain` and
+    /// `proxy_answers` then describe the waypoint instead of the source's proxy.
+    pub fn enters_waypoint(&self) -> bool {
+        self.proxies.first() == Some(&Component::Waypoint)
+    }
+
     /// Returns whether a proxy accepts the connection that leaves the source: a waypoint, or the destination's proxy.
     pub fn reaches_proxy(&self) -> bool {
-        self.arrival.is_some_and(|arrival| arrival.captured || self.by_waypoint)
+        self.arrival.is_some_and(|arrival| arrival.captured || self.enters_waypoint())
     }
 
     /// Returns whether a waypoint ends the call itself.

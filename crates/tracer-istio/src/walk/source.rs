@@ -6,8 +6,8 @@ use super::context::{
 };
 use super::first_bytes::{ChosenChain, possible_first_bytes, possible_payload_kinds};
 use super::hop::{self, SourceEnd};
-use super::outcome::{CallSource, Caveat, ClientBytes, Component, MaybeKnown, Outcomes};
-use super::{ambient, dynamic_dns, from_gateway, mismatch, shared_chain, unsimulated};
+use super::outcome::{CallSource, ClientBytes, Component, MaybeKnown, Outcomes};
+use super::{ambient, dynamic_dns, from_gateway, mismatch, route, shared_chain, unsimulated};
 use crate::mesh::capture::{self, CaptureBypass};
 use crate::mesh::enrolment::awaits_capture;
 use crate::mesh::extensions::UsedRoutes;
@@ -18,7 +18,7 @@ use crate::mesh::registry::{ServiceRegistry, ServiceResolution};
 use crate::mesh::xds::client_tls;
 use crate::mesh::xds::cluster::{ClusterEndpoints, OutboundCluster};
 use crate::mesh::xds::listener::{self, HttpChain, ListenerBind, OutboundListener, TcpChain};
-use crate::mesh::xds::routes::{self, HttpRequest, RouteAction, VirtualHost};
+use crate::mesh::xds::routes::{self, HttpRequest, VirtualHost};
 use crate::net::{Endpoint, OUTBOUND_PORT};
 use crate::verdict::{Cause, Reason};
 
@@ -254,23 +254,15 @@ impl<'a> SourceProxy<'_, 'a> {
             let reason = tcp_reason(&cluster);
             return self.connect_to_cluster(path, &cluster, reason, out);
         };
-        path.decisions.routes = Some(routes);
-        let is_only = destinations.len() == 1;
-        for destination in destinations.iter().filter(|destination| is_only || destination.weight > 0) {
+        for (path, destination) in route::take_stream_route(self.context, &path, routes, destinations) {
             let Some(cluster) = self.find_cluster(destination, routes, true) else {
-                let mut path = path.clone();
-                path.trace.add_step(
-                    Component::SourceProxy,
-                    || format!("a route to {}, which has no cluster: closed", destination.host),
-                    || routes,
-                );
-                hop::end_at_source(self.context, path, SourceEnd::backend_missing(None), out);
+                route::end_without_cluster(self.context, path, destination, out);
                 continue;
             };
             let elsewhere =
                 cluster.service.hostname != chain.service.hostname || cluster.port.number != chain.port.number;
             let reason = if elsewhere { Reason::VirtualServiceTcp } else { tcp_reason(&cluster) };
-            self.connect_to_cluster(path.clone(), &cluster, reason, out);
+            self.connect_to_cluster(path, &cluster, reason, out);
         }
     }
 
@@ -356,7 +348,6 @@ impl<'a> SourceProxy<'_, 'a> {
             }
             VirtualHost::Service { routes: Some(routes), .. } | VirtualHost::WithoutService(routes) => routes,
         };
-        path.decisions.routes = Some(routes);
         let request = HttpRequest {
             port: self.context.to.port,
             authority: authority.as_deref(),
@@ -365,48 +356,14 @@ impl<'a> SourceProxy<'_, 'a> {
         };
         for route in routes::find_possible_routes(&self.scope, routes, &request) {
             let mut path = path.clone();
-            path.decisions.route = route.route;
-            let unseen = route.depends_on_unseen.then(|| routes.to_string().into());
-            path.caveats.extend(unseen.map(|routes| Caveat::UnseenMatch { routes }));
-            let because = || routes;
-            let missing_status = routes.missing_backend_status();
-            match route.action {
-                RouteAction::Forward(destination) => {
-                    let cluster = self.find_cluster(destination, routes, false);
-                    let note = if cluster.is_some() {
-                        String::new()
-                    } else {
-                        format!(", which has no cluster: the proxy answers {missing_status}")
-                    };
-                    path.trace.add_step(
-                        Component::SourceProxy,
-                        || format!("Host {host}: route to {}{note}", destination.host),
-                        because,
-                    );
-                    if let Some(cluster) = cluster {
-                        let reason = self.http_reason(&cluster, own_listener);
-                        self.connect_to_cluster(path, &cluster, reason, out);
-                    } else {
-                        hop::end_at_source(self.context, path, SourceEnd::backend_missing(Some(missing_status)), out);
+            match route::take_http_route(self.context, &mut path, routes, route) {
+                Ok(destination) => match self.find_cluster(destination, routes, false) {
+                    Some(cluster) => {
+                        self.connect_to_cluster(path, &cluster, self.http_reason(&cluster, own_listener), out)
                     }
-                }
-                RouteAction::Respond(status) => {
-                    path.trace.add_step(
-                        Component::SourceProxy,
-                        || format!("Host {host}: the proxy itself answers {status}"),
-                        because,
-                    );
-                    hop::end_at_source(self.context, path, SourceEnd::answered(Reason::AnsweredByRoute, status), out);
-                }
-                RouteAction::Abort(status) => hop::end_by_fault(self.context, path, routes, status, out),
-                RouteAction::NotFound => {
-                    path.trace.add_step(
-                        Component::SourceProxy,
-                        || format!("Host {host}: no route matches, the proxy answers 404"),
-                        because,
-                    );
-                    hop::end_at_source(self.context, path, SourceEnd::answered(Reason::NoRoute, 404), out);
-                }
+                    None => route::end_without_cluster(self.context, path, destination, out),
+                },
+                Err(end) => hop::end_at_source(self.context, path, end, out),
             }
         }
     }
@@ -456,7 +413,7 @@ impl<'a> SourceProxy<'_, 'a> {
         path.decisions.delivered_reason = delivered_reason;
         let endpoints = cluster.endpoints(&self.scope, context.to);
         path.trace.add_step(
-            Component::SourceProxy,
+            context.proxy,
             || format!("cluster {}: {}", cluster.name(), endpoints.describe()),
             || cluster.service.display_name(),
         );

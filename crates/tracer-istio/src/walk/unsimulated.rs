@@ -2,7 +2,7 @@
 //! A rejection that one of them can prevent gets a [`Caveat::Unsimulated`].
 
 use super::context::{CallContext, HopEndpoint, SourceCapture, SourcePath, Trace, VisibleTarget};
-use super::outcome::{CallSource, Caveat, Component, Outcome, Outcomes};
+use super::outcome::{CallSource, Caveat, Outcome, Outcomes};
 use super::{ambient, gateway, hop};
 use crate::gap::GapKind;
 use crate::mesh::enrolment;
@@ -172,7 +172,7 @@ pub(super) fn add_backend_tls<'a, T: Trace>(
     let Some(policy) = find_backend_tls_policy(context, path) else { return };
     let mut path = path.clone();
     path.trace.add_step(
-        Component::SourceProxy,
+        context.proxy,
         || "TLS without a mesh certificate".to_owned(),
         || format!("BackendTLSPolicy {}", policy.key),
     );
@@ -217,7 +217,7 @@ pub(super) fn add_remote_endpoint<'a, T: Trace>(
     }
     let mut path = path.clone();
     path.trace.add_step(
-        Component::SourceProxy,
+        context.proxy,
         || "an endpoint in another cluster: mesh mTLS".to_owned(),
         || "istiod merges the endpoints of all clusters",
     );

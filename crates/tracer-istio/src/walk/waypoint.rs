@@ -11,7 +11,7 @@ use super::context::{CallContext, SourceCapture, SourcePath, Trace};
 use super::hop::{self, SourceEnd};
 use super::outcome::{
     ArrivalEnd, Call, CallSource, Caveat, Component, DestinationArrival, ExpectedPath, Hop, HopBytes, HopTarget,
-    Outcome, Outcomes, Step,
+    Outcome, Outcomes,
 };
 use super::{caveats, left_out, network_policy};
 use crate::gap::GapKind;
@@ -74,7 +74,7 @@ pub(super) fn simulate<'a, T: Trace>(
                 ),
             ));
             end_without_pod(context, path.clone(), key, out);
-            add_bypass_step(path, key, BypassReason::NoAddress);
+            add_bypass_step(context, path, key, BypassReason::NoAddress);
         }
         // The namespace's waypoint usually serves only Services.
         WaypointState::Ignored(BypassReason::WaypointFor) if service.is_none() => {}
@@ -85,7 +85,7 @@ pub(super) fn simulate<'a, T: Trace>(
             );
             path.caveats.push(Caveat::Gap(GapKind::Waypoint, text));
         }
-        WaypointState::Ignored(reason) => add_bypass_step(path, key, *reason),
+        WaypointState::Ignored(reason) => add_bypass_step(context, path, key, *reason),
     }
     true
 }
@@ -111,8 +111,13 @@ pub(super) fn simulate_from_gateway<'a, T: Trace>(
     simulate(&context, &mut path.clone(), &waypoint, Some(service), out)
 }
 
-fn add_bypass_step<T: Trace>(path: &mut SourcePath<'_, T>, key: &ObjectKey, reason: BypassReason) {
-    path.trace.add_step(Component::SourceProxy, || format!("bypasses waypoint {key}"), || reason.describe(key));
+fn add_bypass_step<T: Trace>(
+    context: &CallContext<'_>,
+    path: &mut SourcePath<'_, T>,
+    key: &ObjectKey,
+    reason: BypassReason,
+) {
+    path.trace.add_step(context.proxy, || format!("bypasses waypoint {key}"), || reason.describe(key));
 }
 
 fn end_without_pod<'a, T: Trace>(
@@ -122,7 +127,7 @@ fn end_without_pod<'a, T: Trace>(
     out: &mut Outcomes,
 ) {
     let decision = || format!("waypoint {key} has no ready pod: closed");
-    path.trace.add_step(Component::SourceProxy, decision, || "the label istio.io/use-waypoint");
+    path.trace.add_step(context.proxy, decision, || "the label istio.io/use-waypoint");
     let status = path.decisions.took_http_chain.then_some(503);
     let end = SourceEnd::new(Reason::NoHealthyUpstream, Some(Cause::WaypointNotReady), status);
     hop::end_at_source(context, path, end, out);
@@ -169,7 +174,7 @@ fn uncertain_outcome<T: Trace>(
         source_sniffs: false,
         source_gives_up: false,
         http_chain: false,
-        by_waypoint: true,
+        proxies: smallvec::smallvec![Component::Waypoint],
         proxy_answers: None,
         hop: Some(hop),
         arrival,
@@ -214,11 +219,7 @@ fn enter_waypoint<'a, T: Trace>(
     let Some(pod) = pods.first().copied() else { return };
     let ips = pods.iter().flat_map(|pod| pod.ips.iter());
     let via: Vec<_> = ips.map(|ip| Endpoint::new(*ip, HBONE_PORT)).collect();
-    tunnel.trace.add_step(
-        Component::SourceProxy,
-        || format!("to waypoint {key}: HBONE"),
-        || "the label istio.io/use-waypoint",
-    );
+    tunnel.trace.add_step(context.proxy, || format!("to waypoint {key}: HBONE"), || "the label istio.io/use-waypoint");
     caveats::add_caveats(context, &mut tunnel, std::iter::empty());
     left_out::add_caveats(context, &mut tunnel, &[], None);
     if !pass_network_policies(context, &mut tunnel, pods, &via, out) {
@@ -226,7 +227,8 @@ fn enter_waypoint<'a, T: Trace>(
     }
 
     let call = Call { from: CallSource::Pod(pod.key.clone()), ..context.call.clone() };
-    let onward = CallContext { call: &call, source: Some(pod), caveats: Vec::new(), ..*context };
+    let onward =
+        CallContext { call: &call, source: Some(pod), proxy: Component::Waypoint, caveats: Vec::new(), ..*context };
     let path = SourcePath::new(&onward, tunnel.sends.clone(), T::default(), SourceCapture::Ztunnel);
     let mut outcomes = Outcomes::new();
     if pod.is_waypoint() {
@@ -272,9 +274,6 @@ fn pass_network_policies<'a, T: Trace>(
 
 /// Makes one outcome from the two parts of a call. `tunnel` is the path from the client to the waypoint, and `onward`
 /// is an outcome of the waypoint's own call. `via` has the addresses of the waypoint.
-///
-/// In `onward`, `Component::SourceProxy` means the waypoint. In the result, it means the client's ztunnel, and the
-/// waypoint is `Component::Waypoint`.
 fn join_parts<T: Trace>(tunnel: &SourcePath<'_, T>, via: &[Endpoint], onward: Outcome) -> Outcome {
     let Outcome {
         reason,
@@ -287,20 +286,22 @@ fn join_parts<T: Trace>(tunnel: &SourcePath<'_, T>, via: &[Endpoint], onward: Ou
         steps: onward_steps,
         caveats: onward_caveats,
     } = onward;
-    let rename = |at| if at == Component::SourceProxy { Component::Waypoint } else { at };
     let mut steps = tunnel.trace.clone().into_steps();
-    steps.extend(onward_steps.into_iter().map(|step| Step { at: rename(step.at), ..step }));
+    steps.extend(onward_steps);
     let mut caveats = tunnel.caveats.clone();
     caveats.extend(onward_caveats.into_iter().filter(|caveat| !tunnel.caveats.contains(caveat)));
     let (to, arrival, security) = if let Some(hop) = path.hop {
         // The tunnel to the waypoint always has mutual TLS. So the call is as secure as the waypoint's own connection.
-        (hop.to, path.arrival.map(|arrival| DestinationArrival { at: rename(arrival.at), ..arrival }), security)
+        (hop.to, path.arrival, security)
     } else {
         let arrival =
             DestinationArrival { at: Component::Waypoint, ..DestinationArrival::at_proxy(ArrivalEnd::NotForwarded) };
         (HopTarget::OneOf(via.to_vec()), Some(arrival), Security::MutualTls)
     };
     let hop = Some(Hop { to, via: via.to_vec(), begins: HopBytes::Hbone, cluster: None });
-    let path = ExpectedPath { by_waypoint: true, hop, arrival, ..path };
+    let mut path = ExpectedPath { hop, arrival, ..path };
+    if !path.enters_waypoint() {
+        path.proxies.insert(0, Component::Waypoint);
+    }
     Outcome { reason, causes, security, sends, path, routing, gateways, steps, caveats }
 }

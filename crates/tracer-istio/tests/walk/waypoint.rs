@@ -144,12 +144,12 @@ fn is_bypassed_by_sidecars_by_the_label_none_and_by_calls_to_itself() {
     let mut mesh = mesh();
     set_waypoint(&mut mesh, &[("istio.io/waypoint-for", "all")], |_| {});
     assert_eq!(via(&mesh.walk_one("app/client", HTTP, http("web.shop"))), ["10.0.0.21:15008"]);
-    assert!(!mesh.walk_one(CLIENT, "10.0.0.25:15020", http("x")).path.by_waypoint);
+    assert!(!mesh.walk_one(CLIENT, "10.0.0.25:15020", http("x")).path.enters_waypoint());
     let kind = || ServiceKind::ClusterIp([addr("10.96.0.9")].into_iter().collect());
     mesh.service("shop/way", kind(), &[("http", 15021)], &["shop/way-0"], |service| {
         service.selector = labels(&[(GATEWAY_NAME, "way")]);
     });
-    assert!(!mesh.walk_one(CLIENT, "10.96.0.9:15021", http("x")).path.by_waypoint);
+    assert!(!mesh.walk_one(CLIENT, "10.96.0.9:15021", http("x")).path.enters_waypoint());
     mesh.service("shop/way", kind(), &[("http", 80)], &["shop/web-0"], |service| {
         service.waypoint = Some("none".into());
     });
@@ -403,7 +403,7 @@ fn serves_no_service_entry_that_is_hidden_from_its_namespace() {
             entry.waypoint = Some("shop/way".into());
         });
         let outcome = mesh.walk_one(CLIENT, "192.0.2.7:9100", ClientBytes::Other);
-        assert_eq!(outcome.path.by_waypoint, by_waypoint, "{default:?}");
+        assert_eq!(outcome.path.enters_waypoint(), by_waypoint, "{default:?}");
     }
 }
 

@@ -3,7 +3,7 @@
 //! A gateway treats a request as a client's sidecar does. So the usual rules judge a second case, in which the gateway
 //! is the client's proxy, and its connections to the backends are the upstream legs.
 
-use super::{End, GatewayCall, Passage, Progress, list_distinct, passage_of, steps_from_gateway};
+use super::{End, GatewayCall, Passage, Progress, list_distinct, passage_of};
 use crate::failure::answers::{self, matching_timeout};
 use crate::failure::case::{Case, SLACK};
 use crate::failure::clues::ClueKind;
@@ -91,8 +91,7 @@ fn as_own_call(outcome: &Outcome) -> Outcome {
     let path = ExpectedPath {
         captured: true,
         http_chain: passage.reads_http,
-        by_waypoint: outcome.gateways.len() == 1
-            && steps_from_gateway(outcome).iter().any(|own| own.at == Component::Waypoint),
+        proxies: outcome.path.proxies.iter().copied().skip_while(|at| *at != Component::Gateway).skip(1).collect(),
         proxy_answers: outcome
             .path
             .proxy_answers
@@ -210,11 +209,7 @@ fn describe_end(gateway: &GatewayCall, routes: &[&Outcome], finding: &Finding, h
         Component::Gateway | Component::Network => Progress::Route,
         _ => Progress::Backend,
     };
-    End {
-        step: Step { at, decision, because: field.clone().unwrap_or_else(|| OBSERVED.to_owned()) },
-        field,
-        last_simulated,
-    }
+    End { step: Step::new(at, decision, field.clone().unwrap_or_else(|| OBSERVED.to_owned())), field, last_simulated }
 }
 
 pub(super) const OBSERVED: &str = "observed";
@@ -257,7 +252,7 @@ pub(in crate::failure) fn explain_timeout(case: &Case<'_>) -> Option<Finding> {
         backends: case.limits.services.clone(),
         depends_on_request: true,
         ended_by: Some(field.clone()),
-        path: vec![Step { at: Component::Gateway, decision, because: field }],
+        path: vec![Step::new(Component::Gateway, decision, field)],
     };
     let passage = Passage { call: case.call.clone()?, visit };
     let finding = answers::route_timeout(case, Component::Gateway)

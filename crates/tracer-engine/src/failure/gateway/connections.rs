@@ -323,7 +323,7 @@ fn reject(
             let because = field.clone().unwrap_or_else(|| OBSERVED.to_owned());
             let decision = format!("{}: {what}", gateway.pod.key);
             let end = End {
-                step: Step { at: Component::Gateway, decision, because },
+                step: Step::new(Component::Gateway, decision, because),
                 field,
                 last_simulated: Progress::Handshake,
             };
@@ -368,7 +368,7 @@ pub(in crate::failure) fn judge_refusal(gateways: &Gateways, index: &Index, reco
     let cause = closed.first().and_then(|outcome| outcome.causes.first().copied());
     let end = closed.is_empty().then(|| {
         let decision = format!("{}: no listener, the connection is refused", pod.key);
-        let step = Step { at: Component::Gateway, decision, because: OBSERVED.to_owned() };
+        let step = Step::new(Component::Gateway, decision, OBSERVED.to_owned());
         End { step, field: None, last_simulated: Progress::Handshake }
     });
     let passage = gateway.failed(index, &closed, end, at);

@@ -70,7 +70,7 @@ pub(super) fn describe_fault(context: &FixContext<'_>) -> Option<CaseTexts> {
 }
 
 fn name_proxy(context: &FixContext<'_>) -> &'static str {
-    if context.outcome.path.by_waypoint { "the waypoint" } else { "the client's proxy" }
+    if context.outcome.path.enters_waypoint() { "the waypoint" } else { "the client's proxy" }
 }
 
 /// Follows the routes of the proxy that has rejected the call.
@@ -88,7 +88,7 @@ fn find_actions<'a>(context: &FixContext<'a>) -> Option<RoutedCall<'a>> {
             .filter(move |own| all.len() == 1 || own.weight > 0)
             .map(move |own| (routes, RouteAction::Forward(own)))
     };
-    if outcome.path.by_waypoint {
+    if outcome.path.enters_waypoint() {
         let service = service_at_called_address(context)?;
         let waypoint = find_service_waypoint(index, service)?;
         let WaypointState::Ready(pods) = &waypoint.state else { return None };

@@ -61,10 +61,11 @@ impl<'a> DeniedCall<'a> {
         let FixContext { index, call, outcome, as_of, .. } = *context;
         let (path, hop) = (&outcome.path, outcome.path.hop.as_ref()?);
         let mut client = context.source.map(AsRef::as_ref);
-        let has_identity = path.by_waypoint || outcome.security == Security::MutualTls || hop.begins == HopBytes::Hbone;
+        let has_identity =
+            path.enters_waypoint() || outcome.security == Security::MutualTls || hop.begins == HopBytes::Hbone;
         // The simulation of an unknown request may pass the waypoint that has denied the real one.
         let at_waypoint = path.ends_at_waypoint()
-            || path.by_waypoint && outcome.reason != Reason::AmbientPolicyDenied && !path.reaches_envoy();
+            || path.enters_waypoint() && outcome.reason != Reason::AmbientPolicyDenied && !path.reaches_envoy();
         let (guard, destination, is_http) = if at_waypoint {
             let scope = context.client_scope()?;
             let guard = match service_at_called_address(context) {
@@ -74,7 +75,7 @@ impl<'a> DeniedCall<'a> {
             (guard?, call.to, path.http_chain)
         } else {
             let (pod, port) = context.destination.filter(|_| path.reaches_envoy() || path.reaches_ztunnel())?;
-            if path.by_waypoint {
+            if path.enters_waypoint() {
                 client = Some(index.pod_at(hop.via.first()?.ip, as_of)?);
             }
             let guard = Guard::of_pod(index, pod, as_of);

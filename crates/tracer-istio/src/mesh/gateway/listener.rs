@@ -1,11 +1,10 @@
 //! Steps G1 and G2 of `docs/gateways.md`: the filter chains that the servers of one port give a gateway
 //! (`mergeGateways`, `buildGatewayListeners`), and the chain that a connection takes.
 
-use super::ObjectField;
 use super::attachment::{check_attachment, names_server, rank_routes, shares_host};
 use super::certificate::{Certificate, check_certificate};
 use super::server::{AnyServer, ServerHost, ServiceTarget, find_servers, find_service_targets, rank_host};
-use crate::mesh::facts::{GatewayListener, Kind, L4Match, L4Route, RouteNamespaces, ServerTlsMode};
+use crate::mesh::facts::{GatewayListener, L4Match, L4Route, RouteNamespaces, ServerTlsMode};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::hosts::is_subset_of;
 use crate::mesh::proxy_scope::ProxyScope;
@@ -267,19 +266,4 @@ fn find_server_names<'a>(server: AnyServer<'a>, routes: &HostRoutes, matched: &'
         _ => Some(name),
     };
     matched.sni_hosts.iter().filter_map(|name| narrow(name)).collect()
-}
-
-impl StreamRoute<'_> {
-    /// Returns the field with the destinations of the route.
-    pub(crate) fn field(&self) -> ObjectField {
-        let position = |list: &[L4Route]| list.iter().position(|own| std::ptr::eq(own, self.route));
-        let (list, at) = position(&self.routes.tcp).map_or(("tls", position(&self.routes.tls)), |at| ("tcp", Some(at)));
-        let at = at.unwrap_or_default();
-        match self.routes.object() {
-            (Kind::VirtualService, key) => {
-                ObjectField::new(Kind::VirtualService, key, format!("spec.{list}[{at}].route"))
-            }
-            (kind, key) => ObjectField::new(kind, key, format!("spec.rules[{at}].backendRefs")),
-        }
-    }
 }

@@ -4,7 +4,7 @@
 use super::ObjectField;
 use super::attachment::{check_attachment, is_isolated, names_server, rank_routes};
 use super::server::{AnyServer, rank_host};
-use crate::mesh::facts::{HttpMatch, HttpRoute, Kind, StringMatch};
+use crate::mesh::facts::{HttpMatch, HttpRoute, Kind, L4Route, RouteDestination, StringMatch};
 use crate::mesh::gateway_api::{HostRoutes, match_precedence};
 use crate::mesh::index::Index;
 use crate::mesh::proxy_scope::ProxyScope;
@@ -239,7 +239,7 @@ pub(crate) fn route_field(
     route: Option<&HttpRoute>,
     part: [&str; 2],
 ) -> ObjectField {
-    let (kind, key) = routes.object();
+    let (kind, key) = route.and_then(|route| routes.find_owner(route)).unwrap_or_else(|| routes.object());
     let path = if kind == Kind::VirtualService {
         // The routes of delegates shift the positions.
         let at = route.and_then(|route| routes.http.element_offset(route));
@@ -249,4 +249,15 @@ pub(crate) fn route_field(
         format!("spec.rules[{}]{}", route.and_then(|route| route.name.rsplit('.').next()).unwrap_or("*"), part[1])
     };
     ObjectField::new(kind, key, path)
+}
+
+/// Returns the field with these destinations of a `tcp` or `tls` route.
+pub(crate) fn stream_field(routes: &HostRoutes, destinations: &[RouteDestination]) -> ObjectField {
+    let position = |list: &[L4Route]| list.iter().position(|route| route.route.as_ptr() == destinations.as_ptr());
+    let (list, at) = position(&routes.tcp).map_or(("tls", position(&routes.tls)), |at| ("tcp", Some(at)));
+    let at = at.unwrap_or_default();
+    match routes.object() {
+        (Kind::VirtualService, key) => ObjectField::new(Kind::VirtualService, key, format!("spec.{list}[{at}].route")),
+        (kind, key) => ObjectField::new(kind, key, format!("spec.rules[{at}].backendRefs")),
+    }
 }

@@ -1,24 +1,24 @@
 //! Steps G3 to G5 of `docs/gateways.md`: a gateway's policies, its routes, and its connection to a backend.
 
 use super::{GatewayPath, GatewayProxy};
-use crate::mesh::facts::{Kind, RouteDestination, ServerTlsMode};
+use crate::mesh::facts::{RouteDestination, ServerTlsMode};
 use crate::mesh::gateway::attachment::find_forbidden_backend;
 use crate::mesh::gateway::diagnosis::{self, GatewayFault};
 use crate::mesh::gateway::listener::{ChainFilter, FilterChain, StreamRoute};
 use crate::mesh::gateway::server::AnyServer;
-use crate::mesh::gateway::virtual_host::{find_host_for_path, route_field};
-use crate::mesh::gateway::{ObjectField, RouteSummary, backend};
+use crate::mesh::gateway::virtual_host::find_host_for_path;
+use crate::mesh::gateway::{RouteSummary, backend};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::request::RequestHead;
 use crate::mesh::xds::client_tls::HopEncryption;
 use crate::mesh::xds::cluster::OutboundCluster;
-use crate::mesh::xds::routes::{HttpRequest, RouteAction, normalize_host};
+use crate::mesh::xds::routes::{HttpRequest, normalize_host};
 use crate::verdict::{Cause, Reason};
 use crate::walk::access::{self, GatewayCall, Refusal};
 use crate::walk::context::{CallContext, Trace};
 use crate::walk::hop::{self, SourceEnd};
 use crate::walk::outcome::{Caveat, ClientBytes, Component, Outcomes};
-use crate::walk::{mismatch, source, waypoint};
+use crate::walk::{hop_steps, mismatch, route, source, waypoint};
 
 /// The largest number of routes that are followed for a request whose path is unknown.
 const MAX_ROUTES: usize = 64;
@@ -62,7 +62,7 @@ impl<'a> GatewayProxy<'_, 'a> {
         let host = path.source.sends.host().map(normalize_host).unwrap_or_default();
         let servers = if let ChainFilter::Http(servers) = &chain.filter { &servers[..] } else { &[] };
         let named = servers.iter().copied().find(|server| server.has_host(&host)).unwrap_or(server);
-        path.source.trace.add_step(Component::SourceProxy, || self.describe(false, what), || named.field("", ""));
+        path.source.trace.add_step(Component::Gateway, || self.describe(false, what), || named.field("", ""));
         path.is_named = true;
         (path.passage.reads_http, path.source.decisions.took_http_chain) = (is_http, is_http);
         match &chain.filter {
@@ -83,7 +83,7 @@ impl<'a> GatewayProxy<'_, 'a> {
     fn check_form<'o, T: Trace>(onward: &CallContext<'o>, path: &mut GatewayPath<'o, T>) -> Option<SourceEnd> {
         let source = &mut path.source;
         if let Some(refusal) = mismatch::find_refusal_by(onward, onward.source, &source.sends) {
-            refusal.add_step(Component::SourceProxy, &mut source.trace);
+            refusal.add_step(Component::Gateway, &mut source.trace);
             let (reason, cause) = refusal.reason();
             return Some(SourceEnd::new(reason, cause, refusal.status()));
         }
@@ -94,7 +94,7 @@ impl<'a> GatewayProxy<'_, 'a> {
             }
             _ => return None,
         };
-        source.trace.add_step(Component::SourceProxy, || what.to_owned(), || "Envoy's HTTP codec");
+        source.trace.add_step(Component::Gateway, || what.to_owned(), || "Envoy's HTTP codec");
         Some(end)
     }
 
@@ -118,23 +118,14 @@ impl<'a> GatewayProxy<'_, 'a> {
             ),
         };
         let check = access::check_at_gateway(self.client, &self.scope, &call);
-        check.add_step(Component::SourceProxy, &mut path.source.trace);
+        hop_steps::add_access_step(Component::Gateway, &mut path.source.trace, &check);
         path.source.caveats.extend(check.caveats(onward.source?));
         let status = |status| path.passage.reads_http.then_some(status);
-        let (field, end) = match check.refusal? {
-            Refusal::Token(key) => (
-                ObjectField::new(Kind::RequestAuthentication, key, "spec.jwtRules"),
-                SourceEnd::new(Reason::TokenRefused, None, status(401)),
-            ),
-            Refusal::Denied(denial) => {
-                let rules = denial.rule.map_or_else(|| "spec.rules".to_owned(), |at| format!("spec.rules[{at}]"));
-                (
-                    ObjectField::new(Kind::AuthorizationPolicy, denial.policy, rules),
-                    SourceEnd::new(Reason::AuthorizationDenied, None, status(403)),
-                )
-            }
+        let end = match check.refusal? {
+            Refusal::Token(_) => SourceEnd::new(Reason::TokenRefused, None, status(401)),
+            Refusal::Denied(_) => SourceEnd::new(Reason::AuthorizationDenied, None, status(403)),
         };
-        path.passage.decided_by = Some(field);
+        path.passage.decided_by = check.refusal.map(hop_steps::find_refusing_field);
         Some(end)
     }
 
@@ -170,39 +161,19 @@ impl<'a> GatewayProxy<'_, 'a> {
         possible.drain(possible.len() - 1 - left_out..possible.len() - 1);
         for (server, routes, route) in possible {
             let mut path = path.clone();
-            (path.source.decisions.routes, path.source.decisions.route) = (Some(routes), route.route);
             path.passage.server = Some(server.field("", ""));
             path.passage.route = Some(RouteSummary::new(index, routes, None));
-            let unseen = route.depends_on_unseen.then(|| Caveat::UnseenMatch { routes: routes.to_string().into() });
             let limit = (left_out > 0).then(|| {
                 Caveat::Gap(
                     crate::gap::GapKind::Limit,
                     format!("the request may take more routes for {host} than are simulated"),
                 )
             });
-            path.source.caveats.extend(unseen.into_iter().chain(limit));
-            let field = |part| route_field(index, routes, route.route, part);
-            let (what, end, field) = match route.action {
-                RouteAction::Forward(destination) => {
-                    self.connect(onward, (server, routes, destination), field([".route", ".backendRefs"]), path, out);
-                    continue;
-                }
-                RouteAction::Abort(status) => {
-                    let end = SourceEnd::new(Reason::AnsweredByRoute, Some(Cause::FaultInjected), Some(status));
-                    (format!("a fault answers the request with {status}"), end, field([".fault.abort", ""]))
-                }
-                RouteAction::Respond(status) => (
-                    format!("the gateway itself answers {status}"),
-                    SourceEnd::answered(Reason::AnsweredByRoute, status),
-                    field(["", ""]),
-                ),
-                RouteAction::NotFound => (
-                    "no route matches, the gateway answers 404".to_owned(),
-                    SourceEnd::answered(Reason::NoRoute, 404),
-                    field([".match", ".matches"]),
-                ),
-            };
-            self.end(onward, path, end, &format!("Host {host}: {what}"), field, out);
+            path.source.caveats.extend(limit);
+            match route::take_http_route(onward, &mut path.source, routes, route) {
+                Ok(destination) => self.connect(onward, (server, routes, destination), path, out),
+                Err(end) => self.join(&path.passage, out, |ends| hop::end_at_source(onward, path.source, end, ends)),
+            }
         }
     }
 
@@ -217,20 +188,18 @@ impl<'a> GatewayProxy<'_, 'a> {
     ) where
         'a: 'o,
     {
-        let destinations = &stream.route.route;
-        for destination in destinations.iter().filter(|own| destinations.len() == 1 || own.weight > 0) {
-            let mut path = path.clone();
-            path.source.decisions.routes = Some(stream.routes);
-            self.connect(onward, (server, stream.routes, destination), stream.field(), path, out);
+        for (source, destination) in route::take_stream_route(onward, &path.source, stream.routes, &stream.route.route)
+        {
+            let path = GatewayPath { source, passage: path.passage.clone(), ..*path };
+            self.connect(onward, (server, stream.routes, destination), path, out);
         }
     }
 
-    /// G5: connects to the cluster of a destination, which `field` names.
+    /// G5: connects to the cluster of the destination that a route has chosen.
     fn connect<'o, T: Trace>(
         &self,
         onward: &CallContext<'o>,
         (server, routes, destination): (AnyServer<'o>, &'o HostRoutes, &RouteDestination),
-        field: ObjectField,
         mut path: GatewayPath<'o, T>,
         out: &mut Outcomes,
     ) where
@@ -238,12 +207,7 @@ impl<'a> GatewayProxy<'_, 'a> {
     {
         let (scope, is_http) = (&self.scope, path.passage.reads_http);
         path.passage.route = Some(RouteSummary::new(scope.index, routes, Some(destination)));
-        let subset = || destination.subset.as_ref().map_or_else(String::new, |subset| format!(", subset {subset}"));
-        path.source.trace.add_step(
-            Component::SourceProxy,
-            || format!("route to {}{}", destination.host, subset()),
-            || &field,
-        );
+        let Some(field) = path.source.decisions.decided_by.clone() else { return };
         // With one port in its Service, a destination needs none, on every kind of route.
         let cluster = OutboundCluster::for_route(scope, destination, &routes.key.namespace, server.port(), true);
         let (status, diagnosis) = match (find_forbidden_backend(scope.index, routes, destination), &cluster) {

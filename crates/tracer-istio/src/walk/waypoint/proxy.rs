@@ -7,13 +7,13 @@ use crate::mesh::protocol::ListenerProtocol;
 use crate::mesh::registry::{RegistryPort, RegistryService, ServiceRegistry};
 use crate::mesh::xds::client_tls::HopEncryption;
 use crate::mesh::xds::cluster::{ClusterEndpoints, OutboundCluster};
-use crate::mesh::xds::routes::{HttpRequest, RouteAction};
+use crate::mesh::xds::routes::HttpRequest;
 use crate::verdict::{Cause, Reason};
 use crate::walk::access::Refusal;
 use crate::walk::context::{ChosenCluster, HopEndpoint, SourcePath, Trace, VisibleTarget};
 use crate::walk::hop::{self, SourceEnd};
 use crate::walk::outcome::{Caveat, ClientBytes, Component, Outcomes};
-use crate::walk::{ambient, left_out, mismatch, source};
+use crate::walk::{ambient, hop_steps, left_out, mismatch, route, source};
 use std::sync::Arc;
 
 impl<'a> WaypointProxy<'_, 'a> {
@@ -30,7 +30,7 @@ impl<'a> WaypointProxy<'_, 'a> {
                 Some(service) => service.display_name(),
                 None => "a waypoint detects the protocol of calls to a pod's address".to_owned(),
             };
-            path.trace.add_step(Component::SourceProxy, || format!("{key}, port {}: {what}", to.port), because);
+            path.trace.add_step(Component::Waypoint, || format!("{key}, port {}: {what}", to.port), because);
         };
         let (what, end) = match (protocol, &path.sends) {
             (None, _) => ("no filter chain matches, closed", SourceEnd::closed(Reason::NoHealthyUpstream)),
@@ -76,7 +76,7 @@ impl<'a> WaypointProxy<'_, 'a> {
         out: &mut Outcomes,
     ) {
         let check = self.check_access(&path, port);
-        check.add_step(Component::SourceProxy, &mut path.trace);
+        hop_steps::add_access_step(Component::Waypoint, &mut path.trace, &check);
         let doubts = check.caveats(self.scope.proxy.proxy);
         path.caveats.extend(doubts.map(|doubt| Caveat::WaypointPolicy(Box::new(doubt))));
         left_out::add_waypoint_caveats(self.onward, &mut path, &self.scope, self.service.map(AsRef::as_ref));
@@ -120,30 +120,17 @@ impl<'a> WaypointProxy<'_, 'a> {
         }
         for (routes, route) in possible {
             let mut path = path.clone();
-            (path.decisions.routes, path.decisions.route) = (Some(routes), route.route);
-            path.caveats
-                .extend(route.depends_on_unseen.then(|| Caveat::UnseenMatch { routes: routes.to_string().into() }));
-            let (what, reason, status) = match route.action {
-                RouteAction::Forward(destination) => {
-                    self.follow_route(path, routes, destination, out);
-                    continue;
-                }
-                RouteAction::Abort(status) => {
-                    hop::end_by_fault(self.onward, path, routes, status, out);
-                    continue;
-                }
-                RouteAction::Respond(status) => ("the waypoint itself answers", Reason::AnsweredByRoute, status),
-                RouteAction::NotFound => ("no route matches, the waypoint answers", Reason::NoRoute, 404),
-            };
-            path.trace.add_step(Component::SourceProxy, || format!("{what} {status}"), || routes);
-            hop::end_at_source(self.onward, path, SourceEnd::answered(reason, status), out);
+            match route::take_http_route(self.onward, &mut path, routes, route) {
+                Ok(destination) => self.follow_route(path, routes, destination, out),
+                Err(end) => hop::end_at_source(self.onward, path, end, out),
+            }
         }
     }
 
     /// W3: follows the route of a TCP connection to a Service (`buildWaypointNetworkFilters`).
     fn route_connection<T: Trace>(
         &self,
-        mut path: SourcePath<'a, T>,
+        path: SourcePath<'a, T>,
         service: &'a Arc<RegistryService>,
         port: &'a RegistryPort,
         out: &mut Outcomes,
@@ -152,9 +139,8 @@ impl<'a> WaypointProxy<'_, 'a> {
         let Some((routes, destinations)) = route.filter(|(_, destinations)| !destinations.is_empty()) else {
             return self.follow_default_route(path, service, port, out);
         };
-        path.decisions.routes = Some(routes);
-        for destination in destinations.iter().filter(|destination| destinations.len() == 1 || destination.weight > 0) {
-            self.follow_route(path.clone(), routes, destination, out);
+        for (path, destination) in route::take_stream_route(self.onward, &path, routes, destinations) {
+            self.follow_route(path, routes, destination, out);
         }
     }
 
@@ -175,7 +161,7 @@ impl<'a> WaypointProxy<'_, 'a> {
     /// Follows a route to one of its destinations (`getWaypointDestinationCluster`).
     fn follow_route<T: Trace>(
         &self,
-        mut path: SourcePath<'a, T>,
+        path: SourcePath<'a, T>,
         routes: &HostRoutes,
         destination: &RouteDestination,
         out: &mut Outcomes,
@@ -183,14 +169,10 @@ impl<'a> WaypointProxy<'_, 'a> {
         // If the destination specifies no port and its Service has a single port, the route leads to that port. A
         // sidecar has this rule only for TCP routes, but a waypoint has it for all routes.
         let (namespace, port, is_like_tcp) = (&routes.key.namespace, self.onward.to.port, true);
-        let cluster = OutboundCluster::for_route(&self.scope.proxy, destination, namespace, port, is_like_tcp);
-        let note = if cluster.is_some() { "" } else { ", which has no cluster" };
-        path.trace.add_step(Component::SourceProxy, || format!("route to {}{note}", destination.host), || routes);
-        if let Some(cluster) = cluster {
-            return self.connect_to_cluster(path, &cluster, out);
+        match OutboundCluster::for_route(&self.scope.proxy, destination, namespace, port, is_like_tcp) {
+            Some(cluster) => self.connect_to_cluster(path, &cluster, out),
+            None => route::end_without_cluster(self.onward, path, destination, out),
         }
-        let status = path.decisions.took_http_chain.then(|| routes.missing_backend_status());
-        hop::end_at_source(self.onward, path, SourceEnd::backend_missing(status), out);
     }
 
     /// W4: finds the endpoints that the waypoint may choose, and how the connection to each is secured
@@ -228,7 +210,7 @@ impl<'a> WaypointProxy<'_, 'a> {
             all.retain(|endpoint| endpoint.ready);
         }
         path.trace.add_step(
-            Component::SourceProxy,
+            Component::Waypoint,
             || format!("{}, port {}: {}", cluster.service.hostname, cluster.port.number, endpoints.describe()),
             || cluster.service.display_name(),
         );
@@ -274,7 +256,7 @@ impl<'a> WaypointProxy<'_, 'a> {
         let endpoints = hop::destination_endpoints(context, context.to, None);
         if !endpoints.iter().all(ambient::accepts_hbone) {
             path.trace.add_step(
-                Component::SourceProxy,
+                Component::Waypoint,
                 || format!("to {}: HBONE, which the pod does not accept", context.to.ip),
                 || "the pod has a waypoint, but is not in ambient mode",
             );
@@ -289,7 +271,7 @@ impl<'a> WaypointProxy<'_, 'a> {
     fn open_tunnels<T: Trace>(&self, mut path: SourcePath<'a, T>, endpoints: &[HopEndpoint<'a>], out: &mut Outcomes) {
         let pod = self.scope.proxy.proxy;
         path.trace.add_step(
-            Component::SourceProxy,
+            Component::Waypoint,
             || "HBONE: the destination sees the waypoint's identity".to_owned(),
             || format!("service account {}/{}", pod.key.namespace, pod.template.service_account),
         );
