@@ -3,10 +3,10 @@
 
 use crate::NOW;
 use crate::call::{ANY_PORT, Certainty, Client, Dialled, ImpliedCall, is_metrics_port};
-use crate::chart::{ChartWorkload, Place, pod_ip, split_image};
+use crate::chart::{ChartWorkload, Place, items, pod_ip, port_number, split_image};
 use crate::evidence::Evidence;
 use crate::report::{AnalysisReport, new_finding};
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use tracer_api::{Finding, Severity};
 use tracer_apps::FirstBytes;
 use tracer_istio::mesh::facts::{Pod, Transport};
@@ -161,8 +161,16 @@ fn find_ports(evidence: &Evidence<'_>, at: usize) -> BTreeMap<u16, PeerPort> {
     });
     let of_keys =
         settings.values.iter().filter(|own| is_peer(&own.key.path) && !evidence.has_known_peers(at, own.container));
+    // A key can set the port for gossip over UDP, which no proxy captures.
+    let declared = settings.containers.iter().flat_map(|container| items(&container.value["ports"]));
+    let datagrams: BTreeSet<u16> = declared
+        .filter(|port| port["protocol"] == "UDP")
+        .filter_map(|port| port_number(&port["containerPort"]))
+        .collect();
+    let is_stream =
+        |number: u16| !datagrams.contains(&number) || workload.ports.iter().any(|port| port.number == number);
     let of_keys = of_keys.filter_map(|own| {
-        let (stem, number) = own.as_port()?;
+        let (stem, number) = own.as_port().filter(|(_, number)| is_stream(*number))?;
         let name = if is_peer(stem) { &own.key.name } else { &own.key.path };
         (is_peer(stem) || matches!(stem, "" | "bind" | "listen")).then(|| (number, &**name, own.place.clone()))
     });
