@@ -123,6 +123,11 @@ impl<'e> Member<'e> {
         (port.when.is_empty() || self.meets(&port.when)) && !self.meets(&port.unless) && self.has_role(roles)
     }
 
+    /// Returns whether the table is sure that peers call this port of the member.
+    pub(crate) fn is_surely_called(&self, port: &ApplicationPort) -> bool {
+        !port.unchecked && (!port.likely || self.meets(&port.sure))
+    }
+
     pub(crate) fn find_address(&self, keys: &[KeyPattern]) -> Option<Address> {
         self.values_of(keys).find_map(|own| Address::parse(&own.word))
     }

@@ -66,6 +66,7 @@ pub struct Announce {
 /// A port, and the calls of other members to it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent field of the table")]
 pub struct ApplicationPort {
     /// The default. Without one, a port with `by` is random unless a key sets it.
     pub number: Option<NonZeroU16>,
@@ -82,6 +83,8 @@ pub struct ApplicationPort {
     pub words: Vec<String>,
     /// How members dial each other unless they announce another address. `None` if members do not call this port.
     pub by: Option<Dial>,
+    /// The keys of the announced address for this port. They replace those of the entry.
+    pub announce: Vec<KeyPattern>,
     /// The roles that call. Empty for all.
     pub from: Vec<String>,
     /// The roles that listen. Empty for all.
@@ -92,6 +95,12 @@ pub struct ApplicationPort {
     pub unless: Vec<Condition>,
     /// Whether only some installations make this call.
     pub likely: bool,
+    /// A server with one of these settings surely gets a call that is otherwise `likely`.
+    pub sure: Vec<Condition>,
+    /// Whether the application's documentation or source leaves a part of this row unconfirmed.
+    pub unchecked: bool,
+    /// Whether other programs use this number too, so that the row holds only for a recognized container.
+    pub shared: bool,
     /// Whether the clients of the application use this port too.
     pub clients: bool,
     /// Whether a call to a sidecar's own address on this port has the cause of `announce`.
@@ -158,11 +167,19 @@ impl Application {
         self.ports.iter().filter(|port| port.by.is_some())
     }
 
+    /// Returns the keys of the address at which peers call this port.
+    pub fn announce_keys<'a>(&'a self, port: &'a ApplicationPort) -> &'a [KeyPattern] {
+        if port.announce.is_empty() { &self.announce.keys } else { &port.announce }
+    }
+
     pub(crate) fn key_patterns(&self) -> impl Iterator<Item = &KeyPattern> {
-        let of_ports = self.ports.iter().flat_map(|port| port.when.iter().chain(&port.unless));
+        let of_ports = self.ports.iter().flat_map(|port| port.when.iter().chain(&port.unless).chain(&port.sure));
         let conditions = self.keys.iter().chain(&self.unless).chain(self.roles.values().flatten()).chain(of_ports);
         let keys = self.seeds.iter().chain(&self.resolves.keys).chain(&self.announce.keys);
-        conditions.map(|own| &own.key).chain(keys).chain(self.ports.iter().flat_map(|port| &port.keys))
+        conditions
+            .map(|own| &own.key)
+            .chain(keys)
+            .chain(self.ports.iter().flat_map(|port| port.keys.iter().chain(&port.announce)))
     }
 
     /// Returns why the entry cannot work, with the position of the port at fault.
@@ -195,7 +212,11 @@ impl Application {
         ];
         let of_ports = self.ports.iter().enumerate().flat_map(|(at, port)| {
             let has_number = port.number.is_some() || !port.keys.is_empty() || port.offset.is_some();
-            let is_plain = port.from.is_empty() && port.when.is_empty() && port.unless.is_empty() && !port.likely;
+            let is_plain = port.from.is_empty()
+                && port.when.is_empty()
+                && port.unless.is_empty()
+                && port.announce.is_empty()
+                && !port.likely;
             let checks = [
                 (
                     has_number || port.by.is_none() && !port.schemes.is_empty(),
@@ -205,6 +226,10 @@ impl Application {
                 (port.by.is_none() || port.sends.is_some(), "a port with `by` needs `sends`"),
                 (port.by.is_none() || has_signs, "a port with `by` needs `images` or `keys` in its entry"),
                 (port.by.is_some() || is_plain, "the port describes a call, so it needs `by: ip` or `by: name`"),
+                (
+                    port.sure.is_empty() || port.likely && !port.unchecked,
+                    "`sure` requires `likely`, and excludes `unchecked`",
+                ),
                 (at > 0 || port.offset.is_none(), "the first port can have no `offset`"),
             ];
             checks.map(|(holds, why)| (holds, Some(at), why))

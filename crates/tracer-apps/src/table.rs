@@ -82,7 +82,7 @@ impl Applications {
         let mut table = Self::default();
         for (position, entry) in entries.iter().enumerate() {
             for (at, port) in entry.ports.iter().enumerate() {
-                if let Some(number) = port.default_number() {
+                if let Some(number) = port.default_number().filter(|_| !port.shared) {
                     table.by_number.entry(number).or_default().push((position, at));
                 }
             }
@@ -109,7 +109,7 @@ impl Applications {
         self.entries.iter().flat_map(|entry| entry.ports.iter().map(move |port| (entry, port)))
     }
 
-    /// Returns the ports with this default number.
+    /// Returns the ports with this default number, except those that are `shared`.
     pub fn ports_with(&self, number: u16) -> impl Iterator<Item = (&Application, &ApplicationPort)> {
         let positions = self.by_number.get(&number).into_iter().flatten();
         positions.map(|(entry, port)| (&self.entries[*entry], &self.entries[*entry].ports[*port]))
@@ -159,6 +159,16 @@ mod tests {
     }
 
     #[test]
+    fn a_shared_number_keeps_its_usual_meaning() {
+        let table = Applications::built_in();
+        for (number, name) in [(9100, "Prometheus"), (8080, "HTTP")] {
+            assert_eq!(table.find_usual(number, FirstBytes::Http).unwrap().name, name);
+            assert!(table.ports_with(number).all(|(_, port)| port.by.is_none()));
+        }
+        assert_eq!(table.find_usual(4567, FirstBytes::ServerFirst).unwrap().name, "Galera");
+    }
+
+    #[test]
     fn an_image_matches_by_whole_parts_of_its_path() {
         let table = Applications::default().with_entries(ENTRY).unwrap();
         for (image, expected) in [
@@ -182,6 +192,9 @@ mod tests {
             ("sends: none, ", "", 7, "Mine: a port with `by` needs `sends`"),
             ("by: ip", "by: ip, to: [leader]", 7, "a role that `roles` does not define"),
             ("by: ip", "likely: true", 7, "needs `by: ip`"),
+            ("by: ip", "announce: [host]", 7, "needs `by: ip`"),
+            ("by: ip", "by: ip, sure: [join]", 7, "`sure` requires `likely`"),
+            ("by: ip", "by: ip, likely: true, unchecked: true, sure: [join]", 7, "excludes `unchecked`"),
             ("images: [team/mine]", "keys: ['a b']", 4, "a key has"),
             ("images: [team/mine]", "keys: ['mode=']", 4, "a value is"),
             ("team/mine", "team/mine:1", 2, "an image has no"),

@@ -99,7 +99,7 @@ fn call_member(
     let (pod, found) = (&workload.pods[0], server.find_port(port));
     let number = found.number().unwrap_or(ANY_PORT);
     let addresses = find_addresses(evidence, (server, port), number);
-    let is_open = port.likely || addresses.len() > 1 || matches!(found, MemberPort::Unsure(_));
+    let is_open = !server.is_surely_called(port) || addresses.len() > 1 || matches!(found, MemberPort::Unsure(_));
     let certainty = certainty.max(Certainty::sure_if(!is_open));
     let setting = if let MemberPort::Known(_, setting) = found { setting } else { None };
     let scheme = setting.and_then(|own| Address::parse(&own.word)?.first_bytes(evidence.table));
@@ -115,11 +115,12 @@ fn call_member(
     let subject = format!("{} runs {name} ({})", workload.name, server.sign);
     let when = if certainty == Certainty::Guess { "with several replicas, " } else { "" };
     let how = if addresses.first()?.host.is_some() { "name" } else { "IP" };
+    let doubt = if port.unchecked { " This call is not checked against the application's documentation." } else { "" };
     if matches!(found, MemberPort::Random) {
         let verdict = predict(evidence.index, &ways[0].call, NOW);
         let key = &port.keys.first()?.written;
         let message = format!(
-            "{subject}, and {when}other members call its pods by {how}, on a port that is random without {key}."
+            "{subject}, and {when}other members call its pods by {how}, on a port that is random without {key}.{doubt}"
         );
         let remedy =
             format!("Choose the port with `{key}`, and declare it as TCP in a headless Service that selects the pods.");
@@ -134,12 +135,12 @@ fn call_member(
         return None;
     }
     let place = server
-        .values_of(&server.entry.announce.keys)
+        .values_of(server.entry.announce_keys(port))
         .next()
         .or(setting)
         .map_or(&server.place, |own| &own.place)
         .clone();
-    let message = format!("{subject}, and {when}other members call its pods by {how}.");
+    let message = format!("{subject}, and {when}other members call its pods by {how}.{doubt}");
     let call = ImpliedCall::new(("peers", certainty), place, message, workload.name.clone(), ways).about(name);
     Some(ImpliedCall { detail: CallDetail::KnownPort, ..call })
 }
@@ -153,7 +154,7 @@ fn find_addresses(
     let pod = &evidence.chart.workloads[server.workload].pods[0];
     let by_ip = Dialled::pod_ip(pod, number);
     let by_name = |host: String| Dialled { host: Some(host), ..by_ip.clone() };
-    let announced = server.find_address(&server.entry.announce.keys);
+    let announced = server.find_address(server.entry.announce_keys(port));
     let named = announced.as_ref().and_then(|own| resolve(evidence.index, &own.host, &pod.key.namespace));
     match (announced, named) {
         (Some(address), _) if address.is_pod_ip() => vec![by_ip],
@@ -193,7 +194,7 @@ fn report_missing_address(
     let message = format!("{} runs {} ({}), and announces no address.", workload.name, entry.name, member.sign);
     let remedy =
         format!("Set the variable POD_IP from the field status.podIP, and start the server with `{flag} $(POD_IP)`.");
-    let severity = certainty.max(Certainty::sure_if(!member.container.is_partial)).severity();
+    let severity = certainty.max(Certainty::sure_if(!member.container.is_partial && !port.unchecked)).severity();
     let finding = Finding {
         reason: Some(reason.code().into()),
         cause: cause.map(|cause| cause.code().into()),

@@ -4,10 +4,12 @@ use crate::manifests::{analyze, apply_patches, config, errors, headless, list_ca
 use serde_json::Value;
 use tracer_api::Severity;
 
+mod roles;
+
 const RING: &str = "common: {ring: {kvstore: {store: memberlist}}}\nmemberlist:\n  join_members: [all]\n";
 
 /// A container, its file, and the ports on which three replicas fail without a Service.
-const SYSTEMS: [(&str, (&str, &str), &[u16]); 41] = [
+const SYSTEMS: &[(&str, (&str, &str), &[u16])] = &[
     ("image: grafana/loki:3", ("loki.yaml", RING), &[7946, 9095]),
     ("image: grafana/loki:3", ("loki.yaml", "common: {ring: {kvstore: {store: inmemory}}}"), &[]),
     (
@@ -68,18 +70,57 @@ const SYSTEMS: [(&str, (&str, &str), &[u16]); 41] = [
     ("image: redis, args: [--cluster-enabled, 'no']", NONE, &[]),
     ("image: rabbitmq, env: [{name: RABBITMQ_USE_LONGNAME, value: 'true'}]", NONE, &[4369, 25672]),
     ("image: solr, env: [{name: ZK_HOST, value: zk}]", NONE, &[8983]),
-    ("image: emqx/emqx, env: [{name: EMQX_CLUSTER__DISCOVERY_STRATEGY, value: dns}]", NONE, &[4370]),
-    ("image: couchdb", ("seeds.ini", "[cluster]\nseedlist = a,b\n"), &[4369]),
+    ("image: emqx/emqx, env: [{name: EMQX_CLUSTER__DISCOVERY_STRATEGY, value: dns}]", NONE, &[4370, 5369]),
+    ("image: couchdb", ("seeds.ini", "[cluster]\nseedlist = a,b\n"), &[4369, 9100]),
     ("image: milvus, args: [run, standalone]", NONE, &[]),
     ("image: app, args: [run, datanode]", NONE, &[]),
     ("image: mariadb-galera, env: [{name: DATABASE_PORT, value: '3306'}]", NONE, &[4444, 4567, 4568]),
+    ("image: mongo, args: [--shardsvr, --replSet, one]", NONE, &[27018]),
+    ("image: mongo, args: [--shardsvr, --replSet, one, --port, '27017']", NONE, &[27017]),
+    ("image: mongo", ("mongod.conf", "sharding: {clusterRole: configsvr}\nreplication: {replSetName: a}"), &[27019]),
+    ("image: vernemq, env: [{name: DOCKER_VERNEMQ_DISCOVERY_KUBERNETES, value: '1'}]", NONE, &[4369, 9100, 44053]),
+    ("image: app", ("a.env", "RELEASE_NODE=app@$POD_IP\nERL_DIST_PORT=9200"), &[9200]),
+    ("image: vernemq", NONE, &[]),
+    ("image: rabbitmq", ("a.env", "RABBITMQ_USE_LONGNAME=true\nRABBITMQ_NODE_PORT=5000"), &[4369, 25000]),
+    ("image: clickhouse-keeper", ("a.yaml", "raft_configuration: {server: {port: 9444}}"), &[9444]),
+    ("image: scylladb/scylla", ("a.yaml", "server_encryption_options: {internode_encryption: all}"), &[7001]),
+    ("image: mariadb-galera, args: [--wsrep-sst-method=mysqldump]", NONE, &[4567, 4568]),
+    (
+        "image: redis",
+        ("a.conf", "cluster-enabled yes\nport 0\ntls-port 7000\ncluster-announce-ip $POD_IP"),
+        &[7000, 17000],
+    ),
+    ("image: cockroach, args: [start-single-node, --insecure]", NONE, &[]),
+    ("image: temporalio/server, args: [--service, internal-frontend]", NONE, &[6936]),
+    ("image: grafana/mimir, args: [-target=alertmanager]", NONE, &[9095]),
+    ("image: grafana/pyroscope, args: [-target=all, -memberlist.join=all]", NONE, &[4040, 7946]),
+    ("image: grafana/pyroscope", NONE, &[]),
+    ("image: grafana/alloy, args: [run, --cluster.enabled, --cluster.join-addresses=db]", NONE, &[12345]),
+    ("image: grafana/agent, args: [--cluster.enabled=true, '--server.http.listen-addr=0.0.0.0:80']", NONE, &[80]),
+    ("image: grafana/alloy, args: [run, --cluster.enabled=false]", NONE, &[]),
+    ("image: grafana/grafana", ("grafana.ini", "[unified_alerting]\nha_peers = other:9094"), &[9094]),
+    ("image: grafana/grafana", ("grafana.ini", "[unified_alerting]\nha_peers =\nenabled = true"), &[]),
+    ("image: quickwit", ("node.yaml", "peer_seeds: [db]\ngossip_listen_port: 7282"), &[7281]),
+    ("image: quickwit", NONE, &[]),
+    ("image: app, env: [{name: ZO_LOCAL_MODE, value: 'false'}]", NONE, &[5081]),
+    ("image: typesense, args: [--nodes, /config/nodes]", NONE, &[8107, 8108]),
+    ("image: typesense", NONE, &[]),
+    ("image: dask/dask, args: [dask, worker, --worker-port, '9000']", NONE, &[9000]),
+    (
+        "image: rayproject/ray, args: [--address=head, --node-manager-port=6380, --object-manager-port=6381]",
+        NONE,
+        &[6380, 6381],
+    ),
+    ("image: prestodb/presto", ("config.properties", "coordinator=false"), &[8080]),
+    ("image: trino", ("config.properties", "coordinator=false\ninternal-communication.https.required=true"), &[8443]),
+    ("image: trino", NONE, &[]),
 ];
 const NONE: (&str, &str) = ("empty", "");
 
 #[test]
 fn finds_and_repairs_the_calls_of_each_system() {
     let mut differences = Vec::new();
-    for (container, file, ports) in SYSTEMS {
+    for &(container, file, ports) in SYSTEMS {
         let objects =
             |replicas| [workload("db", replicas, container), headless("db", "{name: tcp, port: 1}"), config(&[file])];
         let answer = analyze(&objects(3));
