@@ -1,9 +1,9 @@
 //! Explains by the facts why a name has no address, or why a DNS server does not answer (`docs/dns.md#reasons`).
 
+use crate::mesh::dns::{NameAnswer, NameFault, NameResolution, ServiceName, resolve};
 use crate::mesh::facts::{Kind, ObjectKey, Pod, Transport};
 use crate::mesh::index::{AddressOwner, Index};
 use crate::mesh::network_policy::{Lifeline, WireConnection, WireEnd, find_lifelines, has_dns_cache};
-use crate::mesh::registry::{RegistryService, ServiceRegistry, ServiceResolution};
 use crate::net::{DNS_PROXY_PORT, Endpoint, Ktime, Name};
 use crate::verdict::Cause;
 use std::sync::Arc;
@@ -22,13 +22,6 @@ pub struct NameDiagnosis {
     pub details: String,
 }
 
-/// A name as the cluster's DNS reads it.
-struct ServiceName<'n> {
-    key: ObjectKey,
-    /// The label of a pod of a headless Service.
-    host: Option<&'n str>,
-}
-
 /// Explains why `name` has no address for a client in `namespace`. `name` is without the domains of the search path.
 ///
 /// This compares the name with all Services, so keep the result for a while.
@@ -37,15 +30,18 @@ pub fn diagnose_name(index: &Index, name: &str, namespace: Option<&Name>) -> Nam
     if !index.is_synced(Kind::Service) || !index.is_synced(Kind::Namespace) {
         return NameDiagnosis::default();
     }
-    let (readings, is_surely_in_cluster) = read_name(index, name, namespace);
-    if let Some((reading, service)) = readings.iter().find_map(|one| Some((one, index.service(&one.key)?))) {
-        return NameDiagnosis { service: Some(service.key.clone()), ..diagnose_service(index, service, reading.host) };
+    // `web.svc` is `web` with a part of a search domain.
+    let short = name.strip_suffix(index.domain().suffix()).or_else(|| name.strip_suffix(".svc"));
+    let name = short.filter(|short| !short.contains('.')).unwrap_or(name);
+    if let Some(diagnosis) = diagnose_known(index, name, namespace) {
+        return diagnosis;
     }
-    if let Some(entry) = index.services_named(name).iter().find(|one| one.registry == ServiceRegistry::ServiceEntry) {
-        return found(Cause::ServiceEntryHost, format!("ServiceEntry {} declares this host.", entry.key));
-    }
+    let mut readings = ServiceName::search(index, name, namespace.map(Name::as_str));
+    readings.reverse();
+    let has_namespace = name.splitn(3, '.').nth(2).is_some_and(|last| index.namespace(last).is_some());
+    let is_surely_in_cluster = short.is_some() || !name.contains('.') || has_namespace;
     let services = if readings.is_empty() { Vec::new() } else { index.keys(Kind::Service) };
-    for ServiceName { key, host } in &readings {
+    for ServiceName { key, pod: host, .. } in &readings {
         // `api.example` is no call to the Service `api`, unless `example` is a namespace or nearly one.
         let is_meant = |other: &&ObjectKey| {
             other.name == key.name
@@ -56,7 +52,7 @@ pub fn diagnose_name(index: &Index, name: &str, namespace: Option<&Name>) -> Nam
         let mut others: Vec<_> = services.iter().filter(is_meant).collect();
         others.sort_by_key(|other| (name_distance(&key.namespace, &other.namespace).unwrap_or(usize::MAX), *other));
         if !others.is_empty() {
-            let host = host.map(|host| format!("{host}.")).unwrap_or_default();
+            let host = host.as_ref().map(|host| format!("{host}.")).unwrap_or_default();
             let names = others.iter().take(MAX_NAMED).map(|other| format!("{host}{}.{}", other.name, other.namespace));
             let names = names.collect::<Vec<_>>().join(" or ");
             let details = format!("There is no Service {key}. Did you mean {names}?");
@@ -64,9 +60,8 @@ pub fn diagnose_name(index: &Index, name: &str, namespace: Option<&Name>) -> Nam
             return NameDiagnosis { service, ..found(Cause::ServiceInOtherNamespace, details) };
         }
     }
-    let is_in_cluster = |one: &&ServiceName<'_>| {
-        is_surely_in_cluster || one.host.is_none() && index.namespace(&one.key.namespace).is_some()
-    };
+    let is_in_cluster =
+        |one: &&ServiceName| is_surely_in_cluster || one.pod.is_none() && index.namespace(&one.key.namespace).is_some();
     match readings.iter().find(is_in_cluster) {
         Some(ServiceName { key, .. }) => {
             found(Cause::ServiceMissing, describe_missing(index, key, &services, namespace))
@@ -77,66 +72,55 @@ pub fn diagnose_name(index: &Index, name: &str, namespace: Option<&Name>) -> Nam
     }
 }
 
-/// Returns the Services that a name can stand for, in the order of the search path. Also returns whether the name
-/// cannot be one from outside the cluster.
-fn read_name<'n>(index: &Index, name: &'n str, namespace: Option<&Name>) -> (Vec<ServiceName<'n>>, bool) {
-    let absolute = name.strip_suffix(index.domain().suffix()).or_else(|| name.strip_suffix(".svc"));
-    let labels: Vec<&str> = absolute.unwrap_or(name).split('.').collect();
-    let own = namespace.map(Name::as_str).filter(|_| absolute.is_none() || labels.len() == 1);
-    let reading = |host, name: &str, namespace: &str| ServiceName {
-        key: ObjectKey { namespace: namespace.into(), name: name.into() },
-        host,
-    };
-    let readings = match labels[..] {
-        [service] => own.map(|own| reading(None, service, own)).into_iter().collect(),
-        [first, second] => {
-            let of_pod = own.map(|own| reading(Some(first), second, own));
-            [reading(None, first, second)].into_iter().chain(of_pod).collect()
-        }
-        [host, service, namespace] => vec![reading(Some(host), service, namespace)],
-        _ => Vec::new(),
-    };
-    let has_namespace = labels.len() == 3 && index.namespace(labels[2]).is_some();
-    (readings, absolute.is_some() || labels.len() == 1 || has_namespace)
-}
-
-fn diagnose_service(index: &Index, service: &RegistryService, host: Option<&str>) -> NameDiagnosis {
-    let key = &service.key;
-    let found = |cause, details| NameDiagnosis { cause: Some(cause), service: None, details };
-    if let Some(target) = service.alias_of.as_ref().filter(|_| host.is_none()) {
-        return found(Cause::ExternalName, format!("Service {key} points to {target}."));
-    }
-    if service.resolution != ServiceResolution::Passthrough {
-        return match host {
-            Some(_) => found(Cause::PodNameMissing, format!("Service {key} is not headless.")),
-            None => found(Cause::ServiceExists, format!("Service {key} has an address.")),
-        };
-    }
+/// Returns `None` unless the name means a Service or a ServiceEntry of the facts.
+fn diagnose_known(index: &Index, name: &str, namespace: Option<&Name>) -> Option<NameDiagnosis> {
     let misses = index.count_misses();
-    let slices = index.endpoint_slices(key);
-    if index.count_misses() != misses || !index.is_synced(Kind::EndpointSlice) {
-        return NameDiagnosis {
-            details: format!("Service {key} is headless, and its pods are not known."),
-            ..NameDiagnosis::default()
-        };
-    }
-    let endpoints = || slices.iter().flat_map(|slice| &slice.endpoints);
-    let own = endpoints().find(|endpoint| host.is_some() && endpoint.pod.as_deref() == host);
-    match (host, own) {
-        (Some(host), Some(own)) if own.ready => {
-            let details = format!("Pod {host} is ready behind Service {key}, so check its `hostname` and `subdomain`.");
-            found(Cause::PodNameMissing, details)
+    let NameResolution { aliases, answer } = resolve(index, name, namespace.map(Name::as_str));
+    let knows_pods = index.count_misses() == misses && index.is_synced(Kind::EndpointSlice);
+    let service = match (aliases.first(), &answer) {
+        (None, NameAnswer::NoAddress(_, NameFault::OtherDomain(_))) => return None,
+        (Some(service), _)
+        | (_, NameAnswer::Service(service, _) | NameAnswer::Pod(service, _) | NameAnswer::NoAddress(service, _)) => {
+            *service
         }
-        (Some(host), Some(_)) => found(Cause::NoReadyPod, format!("Pod {host} of Service {key} is not ready.")),
-        _ if endpoints().next().is_none() => {
-            found(Cause::NoReadyPod, format!("Service {key} has no pod with an address."))
+        (_, NameAnswer::Entry(entry)) if entry.hostname == name => {
+            let details = format!("ServiceEntry {} declares this host.", entry.key);
+            return Some(NameDiagnosis { cause: Some(Cause::ServiceEntryHost), service: None, details });
         }
-        _ if endpoints().all(|endpoint| !endpoint.ready) => {
-            found(Cause::NoReadyPod, format!("No pod of Service {key} is ready."))
+        _ => return None,
+    };
+    let (key, label) = (&service.key, name.split('.').next()?);
+    let (cause, details) = match answer {
+        _ if !aliases.is_empty() => {
+            (Cause::ExternalName, format!("Service {key} points to {}.", service.alias_of.as_ref()?))
         }
-        (Some(host), None) => found(Cause::PodNameMissing, format!("Service {key} has no pod {host}.")),
-        (None, _) => found(Cause::ServiceExists, format!("Service {key} has a ready pod.")),
-    }
+        NameAnswer::Service(..) if !service.is_headless() => {
+            (Cause::ServiceExists, format!("Service {key} has an address."))
+        }
+        _ if !service.is_headless() => (Cause::PodNameMissing, format!("Service {key} is not headless.")),
+        _ if !knows_pods => {
+            let details = format!("Service {key} is headless, and its pods are not known.");
+            return Some(NameDiagnosis { cause: None, service: Some(key.clone()), details });
+        }
+        NameAnswer::Service(..) => (Cause::ServiceExists, format!("Service {key} has a ready pod.")),
+        NameAnswer::NoAddress(_, NameFault::NoPods) => {
+            (Cause::NoReadyPod, format!("Service {key} has no pod with an address."))
+        }
+        NameAnswer::NoAddress(_, NameFault::NoReadyPod) => {
+            (Cause::NoReadyPod, format!("No pod of Service {key} is ready."))
+        }
+        NameAnswer::NoAddress(_, NameFault::PodNotReady(_)) => {
+            (Cause::NoReadyPod, format!("Pod {label} of Service {key} is not ready."))
+        }
+        NameAnswer::NoAddress(_, NameFault::NoSuchPod(_) | NameFault::UnknownHostname(_)) => {
+            (Cause::PodNameMissing, format!("Service {key} has no pod {label}."))
+        }
+        _ => (
+            Cause::PodNameMissing,
+            format!("Pod {label} is ready behind Service {key}, so check its `hostname` and `subdomain`."),
+        ),
+    };
+    Some(NameDiagnosis { cause: Some(cause), service: Some(key.clone()), details })
 }
 
 /// Names the missing Service, and the nearest one. A Service in the same namespace wins a tie.
@@ -171,7 +155,8 @@ pub fn name_distance(typed: &str, known: &str) -> Option<usize> {
     count_typing_errors(typed, known).or_else(|| (is_part(typed, known) || is_part(known, typed)).then_some(3))
 }
 
-fn count_typing_errors(typed: &str, known: &str) -> Option<usize> {
+/// Returns the number of edits between two names, if a typing error can explain them.
+pub fn count_typing_errors(typed: &str, known: &str) -> Option<usize> {
     let allowed = if typed.len() < 6 { 1 } else { 2 };
     let edits = (typed.len().abs_diff(known.len()) <= allowed).then(|| strsim::osa_distance(typed, known));
     edits.filter(|edits| *edits <= allowed)

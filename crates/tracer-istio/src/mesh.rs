@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `facts`, `index` | the cluster's objects as plain values, and an index of them |
 //! | `hosts` | host names with wildcards |
+//! | `dns` | the addresses of a DNS name |
 //! | `capture` | S1 and D1: iptables rules that redirect connections to a sidecar |
 //! | `protocol` | the protocol of a port, from `appProtocol` or its name |
 //! | `port_hints` | what the number and the names of a port suggest about its application |
@@ -35,6 +36,7 @@ pub mod authorization;
 pub mod capture;
 pub(crate) mod connection_pool;
 pub(crate) mod destination_rule;
+pub mod dns;
 pub(crate) mod endpoint_controller;
 pub mod enrolment;
 pub(crate) mod extensions;

@@ -1,18 +1,13 @@
-//! Resolves a DNS name from the facts, as a pod's resolver and the cluster's DNS server would.
+//! Turns a DNS name of a question into the servers to call, or into an error with advice.
 
 use super::{NameScope, Target, did_you_mean, near_matches};
-use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::sync::Arc;
 use tracer_istio::assumed::OUTSIDE_ADDRESS;
 use tracer_istio::gateway_calls::list_hosts;
-use tracer_istio::mesh::facts::{ObjectKey, Pod};
+use tracer_istio::mesh::dns::{self, DnsRecord, NameAnswer, NameFault, NameResolution, has_cluster_label};
 use tracer_istio::mesh::index::Index;
-use tracer_istio::mesh::registry::{RegistryService, ServiceRegistry};
+use tracer_istio::mesh::registry::RegistryService;
 use tracer_istio::net::Ktime;
 
-/// The largest number of ExternalName Services that a name may pass.
-const MAX_ALIASES: usize = 8;
 /// The endings that mark an unknown name as a host outside the cluster. Any other unknown name is more likely a
 /// mistyped `service.namespace`, and an answer about an outside host would hide this mistake.
 const OUTSIDE_DOMAINS: [&str; 10] = ["com", "net", "org", "io", "gov", "edu", "ai", "cloud", "internal", "example"];
@@ -39,35 +34,46 @@ impl<'a> ClusterDns<'a, '_> {
     /// Returns `None` if the name is unknown, and an error if it is known but has no address.
     pub(super) fn resolve(&self, name: &str) -> Result<Option<DnsAnswer<'a>>, String> {
         let name = name.to_ascii_lowercase();
-        if let Some(absolute) = name.strip_suffix('.') {
-            return self.resolve_absolute(absolute, 0);
+        let resolution = dns::resolve(self.index, &name, self.namespace);
+        if self.is_in_cluster(&name, &resolution) {
+            return self.to_answer(&name, resolution).map(Some);
         }
-        let outside = || self.resolve_service_entry(&name).or_else(|| self.is_outside(&name).then(|| outside(None)));
-        Ok(self.resolve_by_search(&name)?.or_else(outside))
+        if let Some(service) = self.index.find_service_by_balancer_name(&name) {
+            let note = Some(format!(
+                "is the load balancer of {}, which is assumed to forward TCP unchanged",
+                service.display_name()
+            ));
+            return Ok(Some(DnsAnswer { note, ..self.resolve_service(service)? }));
+        }
+        match resolution.answer {
+            NameAnswer::Entry(_) | NameAnswer::Outside => self.to_answer(&name, resolution).map(Some),
+            _ => Ok(self.is_outside(&name).then(outside)),
+        }
     }
 
     pub(super) fn is_public(&self, name: &str) -> bool {
         let is_served = || list_hosts(self.index).contains(name);
         let is_foreign = name.rsplit_once('.').is_some_and(|(_, last)| !self.scope.has_namespace(self.index, last));
-        matches!(self.resolve_by_search(name), Ok(None)) && (is_foreign && !has_cluster_label(name) || is_served())
+        !self.is_in_cluster(name, &dns::resolve(self.index, name, self.namespace))
+            && self.index.find_service_by_balancer_name(name).is_none()
+            && (is_foreign && !has_cluster_label(name) || is_served())
     }
 
-    /// Resolves a name along the search path of a pod, and as the name of a Service's load balancer.
-    fn resolve_by_search(&self, name: &str) -> Result<Option<DnsAnswer<'a>>, String> {
-        let suffix = self.index.domain().suffix();
-        let own = self.namespace.map(|namespace| format!("{name}.{namespace}{suffix}"));
-        let domain = suffix.trim_start_matches(".svc");
-        for host in own.into_iter().chain([format!("{name}{suffix}"), format!("{name}{domain}"), name.to_owned()]) {
-            if let Some(answer) = self.resolve_in_cluster(&host, 0)? {
-                return Ok(Some(answer));
+    /// Returns whether the user means a Service of the facts, or one of its pods.
+    fn is_in_cluster(&self, name: &str, resolution: &NameResolution<'_>) -> bool {
+        match &resolution.answer {
+            _ if !resolution.aliases.is_empty() => true,
+            NameAnswer::Service(..) | NameAnswer::Pod(..) | NameAnswer::Address(_) => true,
+            NameAnswer::NoAddress(service, fault) if !matches!(fault, NameFault::OtherDomain(_)) => {
+                // In `web.shop` and `example.com`, the last label may be the name of a Service only by chance.
+                let is_short =
+                    name.split_once('.').is_some_and(|(first, last)| service.key.name == last && first != last);
+                let has_other_meaning =
+                    self.is_outside(name) || self.scope.has_namespace(self.index, &service.key.name);
+                !(is_short && has_other_meaning) || name_pod(fault).is_some()
             }
+            _ => false,
         }
-        let Some(service) = self.index.find_service_by_balancer_name(name) else { return Ok(None) };
-        let note = Some(format!(
-            "is the load balancer of {}, which is assumed to forward TCP unchanged",
-            service.display_name()
-        ));
-        Ok(Some(DnsAnswer { note, ..self.resolve_service(service, 0)? }))
     }
 
     /// Returns the error for a name that [`resolve`](Self::resolve) does not know.
@@ -88,138 +94,55 @@ impl<'a> ClusterDns<'a, '_> {
         format!("cannot resolve {name}: {why}; {advice}")
     }
 
-    pub(super) fn resolve_service(
-        &self,
-        service: &'a RegistryService,
-        aliases: usize,
-    ) -> Result<DnsAnswer<'a>, String> {
-        let key = &service.key;
-        if let Some(alias) = &service.alias_of {
-            let answer = if aliases < MAX_ALIASES { self.resolve_absolute(alias, aliases + 1)? } else { None };
-            let answer = answer.ok_or_else(|| format!("Service {key} is an alias of {alias}, which has no address"))?;
-            let rest = answer.note.map(|note| format!(", which {note}")).unwrap_or_default();
-            return Ok(DnsAnswer { note: Some(format!("is an alias of {alias}{rest}")), ..answer });
-        }
-        if !service.is_headless() {
-            let ips: Vec<_> = service.addresses.iter().map(ipnet::IpNet::addr).collect();
-            if ips.is_empty() {
-                return Err(format!("Service {key} has no cluster IP among the facts"));
-            }
-            return Ok(DnsAnswer { targets: vec![Target::at(ips)], service: Some(service), note: None });
-        }
-        let targets: Vec<_> =
-            self.endpoints(service).into_iter().filter_map(|(to, ready)| ready.then_some(to)).collect();
-        if targets.is_empty() {
-            return Err(format!("the headless Service {key} has no ready endpoint, so its name does not resolve"));
-        }
-        let note = format!("resolves to the ready endpoints of the headless Service {key}");
-        Ok(DnsAnswer { targets, service: Some(service), note: Some(note) })
+    pub(super) fn resolve_service(&self, service: &'a RegistryService) -> Result<DnsAnswer<'a>, String> {
+        self.to_answer(&service.hostname, dns::resolve_service(self.index, service))
     }
 
-    fn resolve_absolute(&self, host: &str, aliases: usize) -> Result<Option<DnsAnswer<'a>>, String> {
-        let is_outside = host.contains('.') && !has_cluster_label(host);
-        let answer = self.resolve_in_cluster(host, aliases)?.or_else(|| self.resolve_service_entry(host));
-        Ok(answer.or_else(|| is_outside.then(|| outside(None))))
-    }
-
-    /// Answers a query for a full name as the plugin `kubernetes` of CoreDNS does.
-    fn resolve_in_cluster(&self, host: &str, aliases: usize) -> Result<Option<DnsAnswer<'a>>, String> {
-        let Some(name) = host.strip_suffix(self.index.domain().suffix().trim_start_matches(".svc")) else {
-            return Ok(None);
+    fn to_answer(&self, name: &str, resolution: NameResolution<'a>) -> Result<DnsAnswer<'a>, String> {
+        let error = format!("cannot resolve {name}: {}", resolution.describe_failure(self.index).unwrap_or_default());
+        let to_target = |DnsRecord { ips, pod, .. }: DnsRecord<'a>| Target {
+            pod: pod.or_else(|| self.index.pod_at(*ips.first()?, self.as_of)),
+            ..Target::at(ips)
         };
-        let service = |namespace: &str, name: &str| {
-            self.index.service(&ObjectKey { namespace: namespace.into(), name: name.into() }).map(Arc::as_ref)
-        };
-        match name.split('.').collect::<Vec<_>>()[..] {
-            [name, namespace, "svc"] => {
-                service(namespace, name).map(|own| self.resolve_service(own, aliases)).transpose()
+        let mut answer = match resolution.answer {
+            NameAnswer::Service(service, records) => {
+                let key = &service.key;
+                if records.iter().any(|record| record.ips.is_empty()) {
+                    return Err(format!("Service {key} has no cluster IP among the facts"));
+                }
+                let note = service
+                    .is_headless()
+                    .then(|| format!("resolves to the ready endpoints of the headless Service {key}"));
+                DnsAnswer { targets: records.into_iter().map(to_target).collect(), service: Some(service), note }
             }
-            [pod, name, namespace, "svc"] => {
-                service(namespace, name).map_or(Ok(None), |own| self.resolve_pod(own, pod))
+            NameAnswer::Pod(service, record) => {
+                let pod = record.pod.filter(|pod| record.pod_name.is_some() && pod.template.subdomain.is_none());
+                let note = pod.map(|pod| {
+                    format!(
+                        "resolves to pod {} if its subdomain (a StatefulSet's serviceName) is {}",
+                        pod.key, service.key.name
+                    )
+                });
+                DnsAnswer { targets: vec![to_target(record)], service: Some(service), note }
             }
-            [address, _, "pod"] => Ok(parse_dashed(address).map(|ip| {
+            NameAnswer::Address(ip) => {
                 let target = Target { pod: self.index.pod_at(ip, self.as_of), ..Target::at(vec![ip]) };
                 DnsAnswer { targets: vec![target], service: None, note: None }
-            })),
-            _ => Ok(None),
-        }
-    }
-
-    /// Resolves the name of one endpoint: the name of its pod, or its address with dashes.
-    fn resolve_pod(&self, service: &'a RegistryService, label: &str) -> Result<Option<DnsAnswer<'a>>, String> {
-        let address = parse_dashed(label);
-        let is_named = |target: &Target<'_>| match address {
-            Some(ip) => target.ips.contains(&ip),
-            None => target.pod.is_some_and(|pod| pod.key.name == label),
+            }
+            NameAnswer::Entry(entry) => answer_for_entry(entry),
+            NameAnswer::Outside => outside(),
+            NameAnswer::NoAddress(service, fault) => {
+                let by_ip = name_pod(&fault)
+                    .map(|pod| format!("; to call it by its IP, use {}/{pod}:PORT", service.key.namespace));
+                return Err(error + &by_ip.unwrap_or_default());
+            }
+            NameAnswer::NoService(_) | NameAnswer::Unknown => return Err(error),
         };
-        let Some((mut target, ready)) = self.endpoints(service).into_iter().find(|(target, _)| is_named(target)) else {
-            return Ok(None);
-        };
-        target.ips.retain(|ip| address.is_none_or(|address| address == *ip));
-        let name = format!("{label}.{}", service.hostname);
-        let pod = target.pod.filter(|_| address.is_none());
-        let by_ip = pod.map(|pod| format!("; to call it by its IP, use {}:PORT", pod.key)).unwrap_or_default();
-        if !ready {
-            return Err(format!(
-                "cannot resolve {name}: the pod is not ready, and Service {} does not set publishNotReadyAddresses{by_ip}",
-                service.key
-            ));
+        for alias in resolution.aliases.iter().rev().filter_map(|service| service.alias_of.as_ref()) {
+            let rest = answer.note.map(|note| format!(", which {note}")).unwrap_or_default();
+            answer.note = Some(format!("is an alias of {alias}{rest}"));
         }
-        if pod.is_some_and(|pod| matches!(&*pod.workload.kind, "Deployment" | "ReplicaSet" | "DaemonSet")) {
-            return Err(format!("cannot resolve {name}: only a pod with a fixed hostname has a DNS name{by_ip}"));
-        }
-        if let Some(own) = pod.and_then(|pod| pod.template.subdomain.as_ref()).filter(|own| **own != service.key.name) {
-            return Err(format!(
-                "cannot resolve {name}: the pod's subdomain (a StatefulSet's serviceName) is {own:?}{by_ip}"
-            ));
-        }
-        let note = pod.filter(|pod| pod.template.subdomain.is_none()).map(|pod| {
-            format!(
-                "resolves to pod {} if its subdomain (a StatefulSet's serviceName) is {}",
-                pod.key, service.key.name
-            )
-        });
-        Ok(Some(DnsAnswer { targets: vec![target], service: Some(service), note }))
-    }
-
-    /// Returns the endpoints of a Service, and whether the DNS publishes each of them.
-    fn endpoints(&self, service: &'a RegistryService) -> Vec<(Target<'a>, bool)> {
-        let mut found: BTreeMap<_, (Target<'a>, bool)> = BTreeMap::new();
-        for endpoint in service.ports.iter().flat_map(|port| self.index.kube_proxy_endpoints(service, port, self.as_of))
-        {
-            let id = endpoint.pod.map(|pod| &pod.key).ok_or(endpoint.ip);
-            let new = || (Target { pod: endpoint.pod, ..Target::at(Vec::new()) }, endpoint.ready);
-            let ips = &mut found.entry(id).or_insert_with(new).0.ips;
-            ips.extend((!ips.contains(&endpoint.ip)).then_some(endpoint.ip));
-        }
-        if !found.is_empty() {
-            return found.into_values().collect();
-        }
-        // A headless Service needs no ports.
-        let has_address = |pod: &&Arc<Pod>| !pod.gone && !pod.ips.is_empty();
-        let is_published = |pod: &Pod| service.publish_not_ready || (pod.ready && !pod.is_terminating());
-        let pods = self.scope.find_selected(self.index, service).into_iter().filter(has_address);
-        pods.map(|pod| (Target::of_pod(pod), is_published(pod))).collect()
-    }
-
-    fn resolve_service_entry(&self, host: &str) -> Option<DnsAnswer<'a>> {
-        let is_entry = |service: &&'a Arc<RegistryService>| service.registry == ServiceRegistry::ServiceEntry;
-        let is_foreign = |service: &&'a Arc<RegistryService>| Some(&*service.key.namespace) != self.namespace;
-        let find = |host: &str| self.index.services_named(host).iter().filter(is_entry).min_by_key(is_foreign);
-        let Some(entry) = find(host) else {
-            let mut wildcards = host.match_indices('.').filter_map(|(dot, _)| find(&format!("*{}", &host[dot..])));
-            return wildcards.next().filter(|_| !has_cluster_label(host)).map(|entry| outside(Some(entry)));
-        };
-        let name = entry.display_name();
-        let ips: Vec<_> = entry.addresses.iter().map(ipnet::IpNet::addr).collect();
-        if !ips.is_empty() {
-            let note = format!("is assumed to resolve to the address of {name}");
-            return Some(DnsAnswer { targets: vec![Target::at(ips)], service: Some(entry), note: Some(note) });
-        }
-        let mut answer = outside(Some(entry));
-        let allocated = entry.entry.iter().flat_map(|details| &details.allocated).map(ipnet::IpNet::addr);
-        answer.targets = vec![Target { captured_ips: allocated.collect(), ..Target::at(vec![OUTSIDE_ADDRESS]) }];
-        Some(answer)
+        Ok(answer)
     }
 
     fn is_outside(&self, host: &str) -> bool {
@@ -231,16 +154,30 @@ impl<'a> ClusterDns<'a, '_> {
     }
 }
 
-fn outside(service: Option<&Arc<RegistryService>>) -> DnsAnswer<'_> {
-    DnsAnswer { targets: vec![Target::at(vec![OUTSIDE_ADDRESS])], service: service.map(Arc::as_ref), note: None }
+fn outside<'a>() -> DnsAnswer<'a> {
+    DnsAnswer { targets: vec![Target::at(vec![OUTSIDE_ADDRESS])], service: None, note: None }
 }
 
-/// Returns whether the name has the form `service.namespace.svc`, with any domain after it.
-fn has_cluster_label(host: &str) -> bool {
-    host.split('.').skip(2).any(|label| label == "svc" || label == "pod")
+fn answer_for_entry(entry: &RegistryService) -> DnsAnswer<'_> {
+    let mut answer = DnsAnswer { service: Some(entry), ..outside() };
+    if entry.hostname.starts_with('*') {
+        return answer;
+    }
+    if entry.addresses.is_empty() {
+        let allocated = entry.entry.iter().flat_map(|details| &details.allocated);
+        answer.targets[0].captured_ips = allocated.map(ipnet::IpNet::addr).collect();
+    } else {
+        answer.targets[0].ips = entry.addresses.iter().map(ipnet::IpNet::addr).collect();
+        answer.note = Some(format!("is assumed to resolve to the address of {}", entry.display_name()));
+    }
+    answer
 }
 
-/// Parses an address with dashes, such as `10-244-1-7` or `fd00--7`.
-fn parse_dashed(label: &str) -> Option<IpAddr> {
-    label.replace('-', ".").parse().or_else(|_| label.replace('-', ":").parse()).ok()
+/// Returns the pod that exists, but has no DNS name.
+fn name_pod<'f>(fault: &'f NameFault<'_>) -> Option<&'f str> {
+    match fault {
+        NameFault::PodNotReady(name) => Some(name),
+        NameFault::GeneratedName(pod) | NameFault::OtherSubdomain(pod) => Some(&pod.key.name),
+        _ => None,
+    }
 }

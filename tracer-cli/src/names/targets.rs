@@ -84,7 +84,7 @@ pub(crate) fn find_targets<'a>(
         }
         DestinationHost::Object(name) => match scope.find(index, name, false)? {
             Some(FoundObject { service: Some(service), .. }) => {
-                dial_name(&service.hostname, dns.resolve_service(service, 0)?, port)
+                dial_name(&service.hostname, dns.resolve_service(service)?, port)
             }
             Some(found) => dial_pods(index, &found, port),
             None => Err(match scope.find(index, name, true) {

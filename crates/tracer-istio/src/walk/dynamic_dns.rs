@@ -7,16 +7,13 @@ use super::context::{CallContext, HopEndpoint, SourcePath, Trace, VisibleTarget}
 use super::hop::{self, SourceEnd};
 use super::outcome::{Caveat, ClientBytes, Component, MaybeKnown, Outcomes};
 use crate::gap::GapKind;
+use crate::mesh::dns::{self, NameAnswer, NameFault};
 use crate::mesh::index::AddressOwner;
 use crate::mesh::proxy_scope::ProxyScope;
-use crate::mesh::registry::{RegistryService, ServiceRegistry};
 use crate::mesh::xds::client_tls::{self, ClientTlsChoice, HopEncryption};
 use crate::mesh::xds::routes::{normalize_host, parse_ip_host};
 use crate::net::Endpoint;
 use std::net::IpAddr;
-
-/// The longest chain of ExternalName Services that is followed. The limit also ends a circular chain.
-const MAX_ALIASES: usize = 8;
 
 /// The answer of DNS for a Host.
 enum DnsAnswer {
@@ -109,64 +106,26 @@ fn parse_port(authority: &str) -> Option<u16> {
     authority.rsplit_once(':')?.1.parse().ok()
 }
 
-/// Resolves a normalized Host in the same way as the DNS resolver in the client's pod, with the search domains that the
-/// kubelet sets. For example, `web` can mean the Service `web` in the client's namespace.
+/// Resolves a normalized Host as the client's pod does.
 fn resolve(scope: &ProxyScope<'_>, host: &str) -> DnsAnswer {
     if let Some(ip) = parse_ip_host(host) {
         return DnsAnswer::Addresses(vec![ip]);
     }
-    if let Some(absolute) = host.strip_suffix('.') {
-        return look_up(scope, absolute, MAX_ALIASES);
-    }
-    let suffix = scope.index.domain().suffix();
-    let own_namespace = format!(".{}{suffix}", scope.proxy.key.namespace);
-    let domains = [&own_namespace, suffix, &suffix[".svc".len()..]];
-    let in_domains = domains.into_iter().map(|domain| format!("{host}{domain}"));
-    let of_services = in_domains.filter(|name| name.ends_with(suffix));
-    let mut answers = of_services.map(|name| look_up(scope, &name, MAX_ALIASES));
-    let exists = |answer: &DnsAnswer| !matches!(answer, DnsAnswer::Addresses(addresses) if addresses.is_empty());
-    answers.find(exists).unwrap_or_else(|| look_up(scope, host, MAX_ALIASES))
-}
-
-/// Returns the answer of the cluster's DNS for a fully qualified name. DNS has every Service, even one that `exportTo`
-/// or a `Sidecar` hides from the client.
-fn look_up(scope: &ProxyScope<'_>, name: &str, aliases_left: usize) -> DnsAnswer {
-    if !name.ends_with(scope.index.domain().suffix()) {
-        return DnsAnswer::Unknown;
-    }
-    let find = |name: &str| {
-        scope.index.services_named(name).iter().find(|service| service.registry == ServiceRegistry::Kubernetes)
+    let mut addresses = match dns::resolve(scope.index, host, Some(&scope.proxy.key.namespace)).answer {
+        NameAnswer::Service(_, records) => records.into_iter().flat_map(|record| record.ips).collect(),
+        NameAnswer::Pod(_, record) => record.ips,
+        NameAnswer::Address(ip) => vec![ip],
+        NameAnswer::NoAddress(_, NameFault::UnknownHostname(_) | NameFault::OtherDomain(_))
+        | NameAnswer::Entry(_)
+        | NameAnswer::Outside
+        | NameAnswer::Unknown => return DnsAnswer::Unknown,
+        // The search for a short name goes on outside the cluster.
+        NameAnswer::NoAddress(..) if !dns::has_cluster_label(host) => return DnsAnswer::Unknown,
+        NameAnswer::NoAddress(..) | NameAnswer::NoService(_) => Vec::new(),
     };
-    if let Some(service) = find(name) {
-        return match &service.alias_of {
-            Some(_) if aliases_left == 0 => DnsAnswer::Addresses(Vec::new()),
-            Some(target) => look_up(scope, target, aliases_left - 1),
-            None => DnsAnswer::Addresses(find_addresses(scope, service, None)),
-        };
-    }
-    let Some((pod, service)) = name.split_once('.').and_then(|(pod, rest)| Some((pod, find(rest)?))) else {
-        return DnsAnswer::Addresses(Vec::new());
-    };
-    // A name such as `db-0.db` begins with the `hostname` of a pod. The facts lack this field, so the pod's name is
-    // used instead. In a StatefulSet, the two are equal. If no pod has that name, the answer is unknown, because a pod
-    // with another name may have that `hostname`.
-    let addresses = find_addresses(scope, service, Some(pod));
-    if addresses.is_empty() { DnsAnswer::Unknown } else { DnsAnswer::Addresses(addresses) }
-}
-
-/// Returns the addresses that DNS has for a Service, or for one of its pods. A headless Service has the addresses of
-/// its ready endpoints. The proxy asks DNS only for the address families (IPv4, IPv6) that its own pod has
-/// (`SelectDNSLookupFamily` in istiod).
-fn find_addresses(scope: &ProxyScope<'_>, service: &RegistryService, pod: Option<&str>) -> Vec<IpAddr> {
-    let mut addresses: Vec<IpAddr> = if service.is_headless() || pod.is_some() {
-        let endpoints = scope.index.endpoint_slices(&service.key).into_iter().flat_map(|slice| &slice.endpoints);
-        let named = endpoints.filter(|endpoint| endpoint.ready && (pod.is_none() || endpoint.pod.as_deref() == pod));
-        named.map(|endpoint| endpoint.address.to_canonical()).collect()
-    } else {
-        service.addresses.iter().map(ipnet::IpNet::addr).collect()
-    };
-    addresses.retain(|ip| scope.proxy.ips.iter().any(|own| own.is_ipv4() == ip.is_ipv4()));
+    // The proxy asks only for the address families of its own pod (`SelectDNSLookupFamily` in istiod).
+    addresses.retain(|ip| scope.proxy.ips.iter().any(|local| local.is_ipv4() == ip.is_ipv4()));
     addresses.sort_unstable();
     addresses.dedup();
-    addresses
+    DnsAnswer::Addresses(addresses)
 }
