@@ -67,12 +67,11 @@ impl Address {
 
     /// Returns whether the form alone shows that the word is an address, and not a name or a key.
     pub(crate) fn is_unmistakable(&self) -> bool {
-        !self.scheme.is_empty()
-            || !self.ports.is_empty()
-            || self.has_unknown_port
-            || self.is_pod_ip()
-            || self.is_resolved
-            || self.host.split('.').skip(2).any(|label| label == "svc")
+        self.has_scheme_or_port() || self.is_pod_ip() || self.host.split('.').skip(2).any(|label| label == "svc")
+    }
+
+    pub(crate) fn has_scheme_or_port(&self) -> bool {
+        !self.scheme.is_empty() || !self.ports.is_empty() || self.has_unknown_port || self.is_resolved
     }
 
     /// Returns the ports of the word, or else the default port of its scheme.

@@ -6,14 +6,18 @@ use crate::call::{first_bytes_of, is_metrics_port};
 use crate::chart::{Chart, pod_ip, port_number, running_containers, text};
 use crate::members::{Member, find_members};
 use crate::settings::Settings;
-use std::sync::Arc;
+use std::collections::HashSet;
 use tracer_apps::{Applications, FirstBytes};
 use tracer_istio::explain::find_server_first_protocol;
+use tracer_istio::mesh::dns::{self, NameAnswer, NameFault, NameResolution, ServiceName, cluster_domain};
 use tracer_istio::mesh::facts::{ObjectKey, Pod};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::mesh::protocol::Protocol;
 use tracer_istio::mesh::registry::RegistryService;
 use tracer_istio::net::Endpoint;
+
+/// The domain of Kubernetes' multi-cluster Services.
+pub(crate) const CLUSTER_SET: &str = "clusterset.local";
 
 pub(crate) struct Evidence<'e> {
     pub(crate) chart: &'e Chart<'e>,
@@ -24,18 +28,46 @@ pub(crate) struct Evidence<'e> {
     pub(crate) settings: &'e [Settings<'e>],
     /// For each workload of `chart`.
     pub(crate) members: Vec<Vec<Member<'e>>>,
+    /// The namespaces that the manifests create. They are taken to have all Services of these namespaces.
+    pub(crate) namespaces: HashSet<&'e str>,
+    /// The namespace and the name of each workload whose replicas an autoscaler sets.
+    pub(crate) autoscaled: HashSet<(&'e str, &'e str)>,
 }
 
 /// A Service that a host name stands for.
 pub(crate) struct NamedService<'i> {
-    pub(crate) service: &'i Arc<RegistryService>,
+    pub(crate) service: &'i RegistryService,
     /// The first label of a pod's own name.
     pub(crate) pod: Option<String>,
     /// The host without unknown parts.
     pub(crate) host: String,
+    /// Whether `host` is that of an ExternalName, which the client dials without `pod`.
+    pub(crate) is_alias: bool,
 }
 
-impl NamedService<'_> {
+impl<'i> NamedService<'i> {
+    /// Returns the Service that a host means, even if the name has no address now.
+    pub(crate) fn new(host: &str, NameResolution { aliases, answer }: &NameResolution<'i>) -> Option<Self> {
+        let (service, has_other_domain) = match answer {
+            NameAnswer::Service(service, _) | NameAnswer::Pod(service, _) => (*service, false),
+            NameAnswer::NoAddress(service, NameFault::OtherDomain(domain)) if domain != CLUSTER_SET => (*service, true),
+            NameAnswer::NoAddress(_, NameFault::OtherDomain(_)) => return None,
+            NameAnswer::NoAddress(service, _) if service.is_headless() => (*service, false),
+            _ => return None,
+        };
+        let target = aliases.last().and_then(|alias| alias.alias_of.as_deref());
+        let (first, rest) = target.unwrap_or(host).split_once('.').unwrap_or((host, ""));
+        let is_pod = matches!(answer, NameAnswer::Pod(..)) || service.key.name != first;
+        let host: &str = match target {
+            None if has_other_domain => &service.hostname,
+            None if is_pod => rest,
+            _ => host,
+        };
+        let named =
+            Self { service, pod: is_pod.then(|| first.to_owned()), host: host.to_owned(), is_alias: target.is_some() };
+        service.alias_of.is_none().then_some(named)
+    }
+
     /// Returns whether the name resolves to a pod's IP. CoreDNS also answers for the pods of a Service with a cluster IP.
     pub(crate) fn is_of_pods(&self) -> bool {
         self.service.is_headless() || self.pod.is_some()
@@ -59,7 +91,13 @@ impl<'e> Evidence<'e> {
             member.is_seed =
                 seed.is_some_and(|own| !own.service.selector.is_empty() && own.service.selector.selects(&pod.labels));
         }
-        Self { chart, index, table, settings, members }
+        let (mut namespaces, mut autoscaled) = (HashSet::new(), HashSet::new());
+        for object in chart.objects {
+            namespaces.extend((object.kind() == "Namespace").then(|| object.name()));
+            let scaled = object.value["spec"]["scaleTargetRef"]["name"].as_str();
+            autoscaled.extend(scaled.map(|name| (object.namespace(), name)));
+        }
+        Self { chart, index, table, settings, members, namespaces, autoscaled }
     }
 
     /// Returns whether the table has all calls between the peers of this container, so that no other needs a guess.
@@ -141,27 +179,21 @@ impl<'e> Evidence<'e> {
     }
 }
 
-/// Resolves a host as the search list of a pod in `namespace` does.
+/// Returns the Service that a configured host means for a pod in `namespace`.
 pub(crate) fn resolve<'i>(index: &'i Index, host: &str, namespace: &str) -> Option<NamedService<'i>> {
-    let all: Vec<&str> = host.split('.').collect();
-    let end = all.iter().skip(2).position(|label| *label == "svc").map(|at| at + 2);
-    let readings = match (&all[..end.unwrap_or(all.len())], end.is_some()) {
-        ([service], _) => vec![(None, *service, namespace)],
-        ([first, second], false) => vec![(Some(*first), *second, namespace), (None, *first, *second)],
-        ([service, own], true) => vec![(None, *service, *own)],
-        ([pod, service, own], _) => vec![(Some(*pod), *service, *own)],
-        _ => Vec::new(),
-    };
-    readings.into_iter().find_map(|(pod, name, own)| {
-        let key = ObjectKey { namespace: if own == UNKNOWN { namespace } else { own }.into(), name: name.into() };
-        let is_pod = |name: &str| index.known_pod(&ObjectKey { name: name.into(), ..key.clone() }).is_some();
-        let service = index
-            .service(&key)
-            .filter(|own| own.alias_of.is_none() && (own.is_headless() || pod.is_none_or(is_pod)))?;
-        // `hostname -f` ends at `svc`, because the domain is unknown while the words are read.
-        let is_complete = !host.contains(UNKNOWN) && (end.is_none() || pod.is_none() || all.last() != Some(&"svc"));
-        let written = if pod.is_some() { host.split_once('.')?.1 } else { host };
-        let host = if is_complete { written.to_owned() } else { service.hostname.to_string() };
-        Some(NamedService { service, pod: pod.map(str::to_owned), host })
-    })
+    let host = complete_host(index, host, namespace);
+    NamedService::new(&host, &dns::resolve(index, &host, Some(namespace)))
+}
+
+/// Replaces an unknown namespace in a host by that of the client, and an unknown domain by that of the cluster.
+pub(crate) fn complete_host(index: &Index, host: &str, namespace: &str) -> String {
+    let name = ServiceName::parse(host)
+        .or_else(|| ServiceName::search(index, host, None).pop().filter(|name| name.key.namespace == UNKNOWN));
+    let Some(ServiceName { pod, key, domain }) = name else { return host.to_owned() };
+    // `hostname -f` ends at `svc`, because the domain is unknown while the words are read.
+    let lacks_domain = domain.contains(UNKNOWN) || domain.is_empty() && (pod.is_some() || host.contains(UNKNOWN));
+    let domain = if lacks_domain { cluster_domain(index) } else { &domain };
+    let namespace = if key.namespace == UNKNOWN { namespace } else { &key.namespace };
+    let labels = [pod.as_deref().unwrap_or_default(), &key.name, namespace, "svc", domain];
+    labels.join(".").trim_matches('.').to_owned()
 }

@@ -6,10 +6,12 @@
 //! | `containers` | finds the texts of each container |
 //! | `variables` | expands variables as Kubernetes, a shell or a template would, as far as the manifests allow |
 //! | `formats` | finds the keys and sections of YAML, JSON, XML, and files with braces or headings |
+//! | `data` | recognizes dashboards, queries, rules and documentation, whose names are not called |
 //! | `words` | keeps the values that may be addresses or ports, or that the table of applications asks for |
 //! | `nginx` | the requests that a reverse proxy sends |
 
 mod containers;
+mod data;
 mod formats;
 mod nginx;
 mod variables;
@@ -17,6 +19,7 @@ mod words;
 
 pub(crate) use containers::read_settings;
 pub(crate) use nginx::{ProxiedHost, ProxiedRequest};
+pub(crate) use words::HOST_KEYS;
 
 use crate::address::Address;
 use crate::chart::Place;
@@ -56,6 +59,18 @@ pub(crate) struct Setting {
     pub(crate) place: Place,
     /// The position in `Settings::containers`.
     pub(crate) container: usize,
+    pub(crate) origin: SettingOrigin,
+}
+
+/// The way in which a container gets a value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SettingOrigin {
+    /// Its command, or a variable that it names itself.
+    Container,
+    /// `envFrom`, or a mounted file that is read line by line.
+    Text,
+    /// A mounted file in YAML, JSON or XML.
+    Document,
 }
 
 #[derive(Default)]
@@ -75,6 +90,11 @@ impl Settings<'_> {
 }
 
 impl Setting {
+    /// Returns the object and the field that contain the value.
+    pub(crate) fn field(&self) -> (usize, &str) {
+        (self.place.object, &self.place.pointer)
+    }
+
     pub(crate) fn has_key(&self, parts: &[&str]) -> bool {
         parts.iter().any(|part| self.key.name.contains(part))
     }
@@ -94,7 +114,7 @@ impl Setting {
 impl SettingKey {
     /// Returns the key without the part that names a host: `db` for `DB_HOST`, whose port is in `DB_PORT`.
     fn host_stem(&self) -> Option<&str> {
-        let ends = ["host-name", "hostname", "hosts", "host", "address", "addr", "ip", "server"];
+        let ends = ["host-name", "hostname", "hosts", "host", "address", "addr", "ip", "server", "-url"];
         ends.iter().find_map(|end| self.name.strip_suffix(end)).map(|stem| stem.trim_end_matches('-'))
     }
 

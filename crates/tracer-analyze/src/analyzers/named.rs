@@ -1,26 +1,33 @@
 //! Finds the calls to Services and pods that a workload's configuration names.
 
+mod operators;
+mod unresolved;
+
 use super::peers::{Advertised, find_advertised};
 use super::services::{NAME_THE_PORT, describe_missing_target};
 use crate::NOW;
 use crate::address::{Address, UNKNOWN};
-use crate::call::{CallDetail, CallWay, Certainty, Client, Dialled, ImpliedCall, is_metrics_port};
+use crate::call::{BY_IP, CallDetail, CallWay, Certainty, Client, Dialled, ImpliedCall, is_metrics_port};
 use crate::chart::{ChartWorkload, describe_workload, pod_ip};
-use crate::evidence::{Evidence, NamedService, resolve};
+use crate::evidence::{Evidence, NamedService};
 use crate::members::Member;
 use crate::report::{AnalysisReport, new_finding};
-use crate::settings::{ProxiedHost, ProxiedRequest, Setting};
+use crate::settings::{HOST_KEYS, ProxiedHost, ProxiedRequest, Setting, SettingOrigin};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use tracer_api::{Finding, FindingCall, Severity};
 use tracer_apps::{Application, FirstBytes, KeyPattern};
+use tracer_istio::mesh::dns::NameAnswer;
 use tracer_istio::mesh::facts::{Enrolment, ObjectKey, Pod, Transport};
+use tracer_istio::mesh::index::Index;
+use tracer_istio::mesh::protocol::Protocol;
 use tracer_istio::net::Endpoint;
+use tracer_istio::predict::predict;
 use tracer_istio::verdict::Class;
 use tracer_istio::walk::outcome::{ClientBytes, MaybeKnown};
 
 /// Parts of the keys whose addresses are not called.
-const PASSIVE_KEYS: [&str; 13] = [
+const PASSIVE_KEYS: [&str; 20] = [
     "listen",
     "bind",
     "cors",
@@ -34,10 +41,20 @@ const PASSIVE_KEYS: [&str; 13] = [
     "external-url",
     "root-url",
     "no-proxy",
+    "noproxy",
+    "nonproxy",
+    "runbook",
+    "redirect-ur",
+    "redirectur",
+    "common-name",
+    "dns-names",
 ];
 
 /// Parts of the keys whose value is called, even if it is only a name.
 const CALLED_KEYS: [&str; 7] = ["host", "addr", "url", "seed", "join", "peers", "members"];
+
+/// Parts of the keys and sections under which the full name of a Service is called, besides `HOST_KEYS`.
+const CALLED_SECTIONS: [&str; 6] = ["backend", "connect", "contact", "database", "target", "upstream"];
 
 /// The Host that stands for that of a proxy's client.
 const HOST_OF_CLIENT: &str = "host-of-the-client.invalid";
@@ -61,86 +78,142 @@ struct NameSearch<'s> {
 pub(super) fn find_calls(evidence: &Evidence<'_>, report: &mut AnalysisReport) -> Vec<ImpliedCall> {
     let Evidence { chart, index, settings, .. } = *evidence;
     let advertised: Vec<_> = (0..settings.len()).map(|at| find_advertised(evidence, at)).collect();
-    let (mut calls, mut readers) = (Vec::new(), HashMap::new());
-    for own in settings {
-        let fields: HashSet<(usize, &str)> =
-            own.addresses().map(|(setting, _)| (setting.place.object, &*setting.place.pointer)).collect();
-        for field in fields {
+    let mut readers = HashMap::new();
+    for settings in settings {
+        for field in settings.addresses().map(|(setting, _)| setting.field()).collect::<HashSet<_>>() {
             *readers.entry(field).or_insert(0) += 1;
         }
     }
+    let operators = operators::find_operator_accounts(chart);
+    let (mut calls, mut shared) = (Vec::new(), HashMap::<_, Vec<usize>>::new());
     for (at, (workload, settings)) in chart.workloads.iter().zip(settings).enumerate() {
-        let (mut seen, mut unresolved) = (HashSet::new(), HashSet::new());
+        let mut searches = Vec::new();
         for (setting, address) in settings.addresses() {
-            let is_passive = setting.has_key(&PASSIVE_KEYS) && !setting.has_key(&["advertis"]);
-            let container = &settings.containers[setting.container];
-            let target = (&address.scheme, &address.host, &address.ports, &address.port_name, setting.port);
-            if is_passive || !seen.insert((target, &setting.request, container.is_init, container.uid)) {
-                continue;
-            }
-            let in_release = || {
-                let (name, named) = service_labels(&address.host)?;
-                let own = workload.namespace();
-                chart.find("Service", own, name).filter(|_| chart.is_release_namespace(named, own))?;
-                report.assume_release_namespace(named);
-                resolve(index, &address.host.replacen(&format!(".{named}.svc"), &format!(".{own}.svc"), 1), own)
-            };
-            let is_shared =
-                readers.get(&(setting.place.object, &*setting.place.pointer)).is_some_and(|count| *count > 1);
-            let search = NameSearch { evidence, at, workload, advertised: &advertised, setting, address, is_shared };
-            match resolve(index, &address.host, workload.namespace()).or_else(in_release) {
-                Some(named) => {
-                    let found = search.find_calls(&named, report);
-                    if found.iter().any(ImpliedCall::is_sure) {
-                        report.remember_host(&workload.name, &address.host);
-                    }
-                    calls.extend(found);
-                }
-                None if report.had_host(&workload.name, &address.host) => {
-                    let message = format!(
-                        "{} still has the host {} in its configuration, but that name no longer leads to a Service.",
-                        workload.name, address.host
-                    );
-                    search.report_dead_end(
-                        Severity::Error,
-                        (&address.host, None),
-                        message,
-                        "Keep the Service, or change the host.",
-                        report,
-                    );
-                }
-                None if unresolved.insert(service_labels(&address.host)) => search.report_unresolved(report),
-                None => {}
+            if !setting.has_key(&PASSIVE_KEYS) || setting.has_key(&["advertis"]) {
+                let is_shared = setting.origin != SettingOrigin::Container && readers[&setting.field()] > 1;
+                searches.push(NameSearch {
+                    evidence,
+                    at,
+                    workload,
+                    advertised: &advertised,
+                    setting,
+                    address,
+                    is_shared,
+                });
             }
         }
+        // The surest mention of an address stands for the others.
+        searches.sort_by_key(|search| (search.is_shared, search.weigh_mention()));
+        let is_operator = operators.contains(&(&**workload.namespace(), &*workload.pods[0].template.service_account));
+        for (search, mut call) in follow_names(&searches, report) {
+            if is_operator && call.server != workload.name && always_fails(index, &call) {
+                add_doubt(&mut call, "It can create workloads or routes, so it may only pass the host on to them.");
+            }
+            if search.is_shared && !search.is_known_use() {
+                let NameSearch { setting, address, .. } = *search;
+                shared.entry((setting.field(), &address.host, &address.ports)).or_default().push(calls.len());
+            }
+            calls.push(call);
+        }
+    }
+    for positions in shared.values() {
+        weigh_shared(index, &mut calls, positions);
     }
     calls
 }
 
-/// Returns the Service and the namespace in a name of the form `[POD.]SERVICE.NAMESPACE.svc[.DOMAIN]`.
-fn service_labels(host: &str) -> Option<(&str, &str)> {
-    let labels: Vec<&str> = host.split('.').collect();
-    let end = labels.iter().skip(2).position(|label| *label == "svc")? + 2;
-    Some((labels[end - 2], labels[end - 1]))
+/// Returns the calls to the addresses of one workload, and reports the names that do not resolve.
+fn follow_names<'l, 's>(
+    searches: &'l [NameSearch<'s>],
+    report: &mut AnalysisReport,
+) -> Vec<(&'l NameSearch<'s>, ImpliedCall)> {
+    let (mut names, mut resolving, mut failing) = (HashMap::new(), HashSet::new(), HashSet::new());
+    for search in searches {
+        let (_, resolution) = names.entry(&search.address.host).or_insert_with(|| search.resolve(report));
+        let has_address = matches!(resolution.answer, NameAnswer::Service(..) | NameAnswer::Pod(..));
+        if has_address { &mut resolving } else { &mut failing }.insert(&search.setting.key.path);
+    }
+    let (mut calls, mut seen) = (Vec::new(), HashSet::new());
+    for search @ NameSearch { evidence, at, workload, setting, address, .. } in searches {
+        let container = &evidence.settings[*at].containers[setting.container];
+        let target = (&address.scheme, &address.host, &address.ports, &address.port_name, setting.port);
+        if !seen.insert((target, &setting.request, container.is_init, container.uid, search.is_shared)) {
+            continue;
+        }
+        let has_alternative = resolving.contains(&setting.key.path);
+        let Some(named) = search.check_name(&names[&address.host], has_alternative, report) else { continue };
+        let found = search.find_calls(&named, report);
+        if found.iter().any(ImpliedCall::is_sure) {
+            search.note_lasting_channel(&named, &found[0], report);
+            if matches!(names[&address.host].1.answer, NameAnswer::Service(..) | NameAnswer::Pod(..))
+                || address.host.contains(UNKNOWN)
+            {
+                report.remember_host(&workload.name, &address.host);
+            }
+            if !failing.contains(&setting.key.path) {
+                report.remember_host(&workload.name, &search.name_setting());
+            }
+        }
+        calls.extend(found.into_iter().map(|call| (search, call)));
+    }
+    calls
+}
+
+/// Weighs the calls of all workloads to one address in a field that they share. If the address works for one of them,
+/// the others may never use it. If it works for none, it fails whichever of them uses it.
+fn weigh_shared(index: &Index, calls: &mut [ImpliedCall], positions: &[usize]) {
+    let failing: Vec<usize> = positions.iter().copied().filter(|at| always_fails(index, &calls[*at])).collect();
+    if failing.len() < positions.len() {
+        for at in failing {
+            add_doubt(&mut calls[at], "Other workloads share that configuration, so this one may not use the host.");
+        }
+    }
+}
+
+fn always_fails(index: &Index, call: &ImpliedCall) -> bool {
+    call.ways.iter().all(|way| predict(index, &way.call, NOW).class == Class::Rejected)
+}
+
+/// Makes a sure call a likely one, for the reason in `sentence`.
+fn add_doubt(call: &mut ImpliedCall, sentence: &str) {
+    if call.is_sure() {
+        call.certainty = Certainty::Likely;
+        call.message.extend([" ", sentence]);
+    }
 }
 
 impl<'s> NameSearch<'s> {
-    fn report_unresolved(&self, report: &mut AnalysisReport) {
-        let Some((name, namespace)) = service_labels(&self.address.host) else { return };
-        let (chart, own) = (self.evidence.chart, self.workload.namespace());
-        if namespace != *own && chart.find("Service", own, name).is_some() {
-            let message = format!(
-                "{} names the Service {name} in namespace {namespace}, but the manifests put it in {own}. These calls are not checked.",
-                self.workload.name
-            );
-            let remedy = format!("If the manifests are meant for namespace {namespace}, pass -n {namespace}.");
-            report.add_about(
-                &remedy,
-                new_finding(Severity::Hint, "address", chart.describe(&self.setting.place), message, &remedy),
-            );
-        } else if name != "kubernetes" {
-            let service = format!("{namespace}/{name}").replace(UNKNOWN, "*");
-            report.add_note("calls are not checked to Services that are not among the manifests or facts", &service);
+    /// Returns whether the table of applications knows the setting, and so which workloads use it.
+    fn is_known_use(&self) -> bool {
+        self.find_member(|entry| &entry.resolves.keys).or_else(|| self.find_member(|entry| &entry.seeds)).is_some()
+    }
+
+    /// Returns how well the form and the key of the value show that it is called.
+    fn weigh_mention(&self) -> Certainty {
+        let Self { setting, address, .. } = *self;
+        if address.has_scheme_or_port() || setting.has_key(&CALLED_KEYS) {
+            Certainty::Sure
+        } else if address.is_unmistakable() {
+            // In a document, the full name of a Service is often only an identifier.
+            Certainty::sure_if(
+                setting.origin != SettingOrigin::Document
+                    || setting.has_path(&CALLED_SECTIONS)
+                    || setting.has_path(&HOST_KEYS),
+            )
+        } else {
+            Certainty::Guess
+        }
+    }
+
+    /// Notes a channel of gRPC that ends at the client's sidecar, and so outlives the pod whose address it has.
+    fn note_lasting_channel(&self, named: &NamedService<'_>, call: &ImpliedCall, report: &mut AnalysisReport) {
+        let (service, way) = (named.service, &call.ways[0]);
+        let is_read = service.port(way.call.to.port).is_some_and(|port| port.protocol == Protocol::Http2);
+        let has_sidecar = matches!(*self.workload.pods[0].enrolment, Enrolment::Sidecar(_));
+        if service.is_headless() && is_read && has_sidecar && way.host != BY_IP {
+            let sentence = "a gRPC channel ends at the client's sidecar, so it can keep the address of a replaced pod; \
+                            use a cluster IP, or declare the port as TCP, for these headless Services";
+            report.add_note(sentence, &service.key.to_string());
         }
     }
 
@@ -153,6 +226,16 @@ impl<'s> NameSearch<'s> {
         remedy: &str,
         report: &mut AnalysisReport,
     ) {
+        report.add_about(&format!("{host} {remedy}"), self.describe_dead_end(severity, (host, port), message, remedy));
+    }
+
+    fn describe_dead_end(
+        &self,
+        severity: Severity,
+        (host, port): (&str, Option<u16>),
+        message: String,
+        remedy: &str,
+    ) -> Finding {
         let port =
             port.or_else(|| self.address.effective_ports(self.evidence.table).first().copied()).or(self.setting.port);
         let call = |port| FindingCall {
@@ -166,7 +249,7 @@ impl<'s> NameSearch<'s> {
         };
         let finding =
             new_finding(severity, "address", self.evidence.chart.describe(&self.setting.place), message, remedy);
-        report.add_about(&format!("{host} {remedy}"), Finding { calls: Vec::from_iter(port.map(call)), ..finding });
+        Finding { calls: Vec::from_iter(port.map(call)), ..finding }
     }
 
     /// Returns the application of the client, if the setting has one of its `keys`.
@@ -216,30 +299,6 @@ impl<'s> NameSearch<'s> {
         if pod.is_some_and(|pod| self.is_own(pod)) && !workload.is_scaled {
             return Vec::new();
         }
-        if let Some(pod) = pod.filter(|pod| pod.template.subdomain.as_ref().is_some_and(|own| *own != service.key.name))
-        {
-            let host = format!("{}.{}", pod.key.name, named.host);
-            let message = format!(
-                "{} has the host {host} in its configuration, but the serviceName of {} is not {}, so this name does not resolve.",
-                workload.name,
-                describe_workload(pod),
-                service.key.name
-            );
-            let remedy = "Use the same Service in the name and in serviceName.";
-            // A script may only print the name.
-            let is_used = !address.ports.is_empty() || setting.has_key(&CALLED_KEYS) || setting.has_key(&["advertis"]);
-            report.add_about(
-                &format!("{} {remedy}", service.key),
-                new_finding(
-                    Certainty::sure_if(is_used).severity(),
-                    "address",
-                    chart.describe(&setting.place),
-                    message,
-                    remedy,
-                ),
-            );
-            return Vec::new();
-        }
         let mut ports = self.find_ports(named);
         // A word such as `redis:7` is an image, unless the Service has this port.
         let is_bare = address.scheme.is_empty() && !address.host.contains('.') && !address.ports.is_empty();
@@ -260,12 +319,10 @@ impl<'s> NameSearch<'s> {
                 service.ports.iter().filter(|port| port.transport == Transport::Tcp && !is_metrics_port(&port.name));
             // A client that resolves a headless Service dials the pod's own port.
             let numbers = declared.map(|port| port.target.filter(|_| service.is_headless()).unwrap_or(port.number));
-            let certainty = match address.is_unmistakable() || setting.has_key(&CALLED_KEYS) {
-                _ if selects_client && self.evidence.has_known_peers(self.at, setting.container) => return Vec::new(),
-                true => Certainty::Sure,
-                false => Certainty::Guess,
-            };
-            return self.call_one_of(named, &numbers.take(16).collect::<Vec<_>>(), certainty);
+            if selects_client && self.evidence.has_known_peers(self.at, setting.container) {
+                return Vec::new();
+            }
+            return self.call_one_of(named, &numbers.take(16).collect::<Vec<_>>(), self.weigh_mention());
         }
         let mut calls = Vec::new();
         for port in ports {
@@ -399,7 +456,7 @@ impl<'s> NameSearch<'s> {
 
     /// Returns the address that the name resolves to, and a pod behind it with its port.
     fn find_server(&self, named: &NamedService<'_>, port: u16) -> Option<(Dialled, Option<ServerPort>)> {
-        let NamedService { service, pod: label, host } = named;
+        let NamedService { service, pod: label, host, is_alias } = named;
         let declared = service.port(port);
         let endpoints = self.evidence.index.endpoints(service, declared.or(service.ports.first())?, NOW);
         if let Some(address) = service.addresses.first().filter(|_| label.is_none()) {
@@ -411,7 +468,7 @@ impl<'s> NameSearch<'s> {
         // A single pod has peers only in other workloads.
         let peer = || pods().find(|pod| label.is_none() && !self.workload.is_scaled && !self.is_own(pod));
         let pod = pods().find(|pod| label.as_deref() == Some(&pod.key.name)).or_else(peer).or_else(|| pods().next())?;
-        let host = if label.is_some() { format!("{}.{host}", pod.key.name) } else { host.clone() };
+        let host = if label.is_some() && !is_alias { format!("{}.{host}", pod.key.name) } else { host.clone() };
         Some((Dialled { host: Some(host), to: Endpoint::new(pod_ip(pod), port) }, Some((Arc::clone(pod), port))))
     }
 }

@@ -1,9 +1,10 @@
 //! Finds the texts that configure each container of a workload.
 
+use super::data::{is_data_file, is_data_value};
 use super::formats::{ConfigFile, TextReader};
 use super::variables::Variables;
 use super::words::WordReader;
-use super::{ConfiguredContainer, Settings, nginx};
+use super::{ConfiguredContainer, SettingOrigin, Settings, nginx};
 use crate::address::{POD_IP, UNKNOWN};
 use crate::chart::{Chart, ChartWorkload, Place, all_containers, escape_key, find_uid, items, text};
 use crate::report::AnalysisReport;
@@ -104,6 +105,8 @@ impl<'o> SettingsReader<'_, 'o> {
                 files.extend(self.find_files("Secret", &source["secret"], &named));
             }
         }
+        files.retain(|file| file.is_script() || !is_data_file(&file.name, &file.text));
+        self.text.words.origin = SettingOrigin::Text;
         for file in nginx::read_proxies(files, container, &mut self.text) {
             self.text.read_file(&file);
             if file.text.contains("kubernetes_sd_configs") && self.text.variables.budget > 0 {
@@ -126,6 +129,7 @@ impl<'o> SettingsReader<'_, 'o> {
     }
 
     fn read_environment(&mut self, pointer: &str, container: &Value) {
+        self.text.words.origin = SettingOrigin::Text;
         for source in items(&container["envFrom"]) {
             for (kind, field) in [("ConfigMap", "configMapRef"), ("Secret", "secretRef")] {
                 for entry in self.find_entries(kind, text(&source[field]["name"]), None) {
@@ -133,6 +137,7 @@ impl<'o> SettingsReader<'_, 'o> {
                 }
             }
         }
+        self.text.words.origin = SettingOrigin::Container;
         for (at, variable) in items(&container["env"]).enumerate() {
             let (name, from) = (text(&variable["name"]), &variable["valueFrom"]);
             let place = self.workload.place(&format!("{pointer}/env/{at}"));
@@ -157,7 +162,9 @@ impl<'o> SettingsReader<'_, 'o> {
 
     fn define(&mut self, name: &str, value: &str, place: &Place) {
         self.text.words.set_key(name);
-        self.text.read_lines(value, place, false);
+        if !is_data_value(&[name], value) {
+            self.text.read_lines(value, place, false);
+        }
         self.text.variables.define(name, value);
     }
 

@@ -1,5 +1,7 @@
 //! Reads a text by its structure, so that each value has the keys of its sections.
 
+use super::SettingOrigin;
+use super::data::{is_data_value, is_message};
 use super::variables::Variables;
 use super::words::WordReader;
 use crate::chart::Place;
@@ -56,12 +58,14 @@ impl TextReader<'_> {
         if !file.is_script() && !NOT_YAML.iter().any(|end| file.name.ends_with(end)) {
             let budget = self.variables.budget;
             let document = self.variables.expand_document(&file.text);
+            self.words.origin = SettingOrigin::Document;
             let read = if is_xml { Self::read_xml } else { Self::read_yaml };
             if self.variables.budget == 0 || read(self, &document, &file.place).is_some() {
                 return;
             }
             self.variables.budget = budget;
         }
+        self.words.origin = SettingOrigin::Text;
         let section = self.words.reserve_sections(1);
         self.words.enter(section, "");
         self.read_lines(&file.text, &file.place, !file.is_script());
@@ -71,7 +75,7 @@ impl TextReader<'_> {
     pub(super) fn read_lines(&mut self, text: &str, place: &Place, has_sections: bool) {
         for (number, line) in text.lines().enumerate() {
             self.variables.budget = self.variables.budget.saturating_sub(1);
-            if self.variables.budget == 0 || is_comment(line) {
+            if self.variables.budget == 0 || is_comment(line) || is_message(line) {
                 continue;
             }
             let line = line.split_once(" # ").map_or(line, |(code, _)| code);
@@ -90,6 +94,9 @@ impl TextReader<'_> {
     fn read_yaml(&mut self, document: &str, place: &Place) -> Option<()> {
         let first = self.words.reserve_sections(0);
         let sections = visit_config_values(document, &mut |ConfigValue { keys, section, line, is_block, text }| {
+            if is_data_value(keys, text) {
+                return;
+            }
             self.words.enter_field(first + section, keys);
             for (offset, own) in text.lines().enumerate().filter(|(_, own)| !is_comment(own)) {
                 self.words.read_line(own, &at_line(place, line + if is_block { offset } else { 0 }), false);
@@ -130,6 +137,7 @@ impl TextReader<'_> {
                         [.., outer, parent, own] if own.name == "value" && !parent.property.is_empty() => {
                             self.words.enter_field(outer.section, &[&parent.property]);
                         }
+                        [.., element] if is_data_value(&[&element.name], text) => continue,
                         [.., parent, _] => self.words.enter_field(parent.section, &list_names(&open)),
                         _ => continue,
                     }

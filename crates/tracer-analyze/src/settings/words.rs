@@ -2,7 +2,8 @@
 //!
 //! In flags, properties and scripts alike, a value follows the word that names it.
 
-use super::{ProxiedRequest, Setting, SettingKey};
+use super::data::remove_matchers;
+use super::{ProxiedRequest, Setting, SettingKey, SettingOrigin};
 use crate::address::{Address, UNKNOWN};
 use crate::chart::Place;
 use std::collections::HashMap;
@@ -10,7 +11,7 @@ use std::rc::Rc;
 use tracer_apps::{Applications, normalize_key};
 
 /// Parts of the keys whose value is a host.
-const HOST_KEYS: [&str; 13] =
+pub(crate) const HOST_KEYS: [&str; 13] =
     ["host", "addr", "url", "uri", "server", "endpoint", "seed", "peers", "join", "broker", "nodes", "members", "dns"];
 
 /// The largest length of the keys of all open sections, in bytes. Deeper sections add no key.
@@ -21,6 +22,7 @@ pub(super) struct WordReader<'t> {
     /// Each value with the number of its section.
     values: Vec<(Setting, usize)>,
     pub(super) container: usize,
+    pub(super) origin: SettingOrigin,
     key: Rc<SettingKey>,
     /// The normalized keys of the open sections.
     prefix: String,
@@ -32,7 +34,7 @@ pub(super) struct WordReader<'t> {
 impl<'t> WordReader<'t> {
     pub(super) fn new(table: &'t Applications) -> Self {
         let (values, key, prefix, open) = Default::default();
-        Self { table, values, container: 0, key, prefix, open, sections: 0 }
+        Self { table, values, container: 0, origin: SettingOrigin::Container, key, prefix, open, sections: 0 }
     }
 
     /// Returns the first of `count` unused numbers of sections.
@@ -74,7 +76,7 @@ impl<'t> WordReader<'t> {
     /// Reads a line without variables. With `has_braces`, `{` opens a section that the word before it names.
     pub(super) fn read_line(&mut self, line: &str, place: &Place, has_braces: bool) {
         let is_separator = |c: char| c.is_whitespace() || "=,;\"'(){}<>|&`\\".contains(c);
-        for part in take_first_of_ranges(line).replace(['[', ']'], "").split_inclusive(is_separator) {
+        for part in take_first_of_ranges(&remove_matchers(line)).replace(['[', ']'], "").split_inclusive(is_separator) {
             let word = part.trim_end_matches(is_separator);
             if word.contains(char::is_alphanumeric) {
                 self.read_word(word, part, place);
@@ -132,7 +134,8 @@ impl<'t> WordReader<'t> {
         place: &Place,
     ) {
         let (word, place) = (tracer_text::message(word).into_owned(), place.clone());
-        let setting = Setting { key, word, address, port: None, request, place, container: self.container };
+        let setting =
+            Setting { key, word, address, port: None, request, place, container: self.container, origin: self.origin };
         self.values.push((setting, self.open.last().map_or(0, |(section, _)| *section)));
     }
 
