@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use tracer_api::{Coverage, Record, Server};
-use tracer_istio::gap::GapKind;
+use tracer_istio::gap::{GapEffect, GapKind};
 
 /// The largest number of pairs of a client and a server's name that are kept. Further calls judge nothing.
 const MAX_CALLS: usize = 200_000;
@@ -80,27 +80,13 @@ pub fn find_complete_since(
     source: &dyn RecordOrigin,
     question: &TimeQuestion,
 ) -> Option<Timestamp> {
-    use GapKind::{
-        EventsLost, FirstBytes, GrpcStatus, HookOff, LaterRequests, LinesSkipped, Node, NotReady, RecordsLost,
-        SocketsUntracked, Status, UnreadConnection,
-    };
-    const HIDING: [GapKind; 12] = [
-        EventsLost,
-        FirstBytes,
-        GrpcStatus,
-        HookOff,
-        LaterRequests,
-        LinesSkipped,
-        Node,
-        NotReady,
-        RecordsLost,
-        SocketsUntracked,
-        Status,
-        UnreadConnection,
-    ];
     let mut coverage = Coverage::new(None);
     state.cover(source, question, false, &mut coverage);
     coverage.extend(gaps.find_gaps());
-    let may_hide = coverage.gaps().iter().any(|gap| HIDING.iter().any(|kind| gap.code == kind.code()));
+    let may_hide = coverage
+        .gaps()
+        .iter()
+        .filter_map(|gap| GapKind::from_code(&gap.code))
+        .any(|kind| kind.has_effect(GapEffect::HidesFailures));
     state.covered(source, question.range).filter(|_| !may_hide).map(|covered| covered.since)
 }
