@@ -25,6 +25,7 @@ use tracer_istio::mesh::facts::{ObjectKey, Workload};
 use tracer_istio::net::Name;
 use tracer_istio::verdict::{self, Verdict, VerdictText};
 use tracer_istio::walk::outcome::ClientBytes;
+use tracer_istio::walk::outcome::Component;
 use tracer_system::clock::Epoch;
 
 /// The identity of the daemon that writes a record.
@@ -413,11 +414,13 @@ fn micros(duration: Duration) -> u64 {
 /// Returns the general explanation of a verdict, followed by the details of the record's failure.
 pub(crate) fn add_details(explanation: &str, record: &FlowRecord) -> String {
     let details = record.failure.as_ref().map(|failure| &failure.details).filter(|details| !details.is_empty());
-    let statuses = record.failure.as_ref().and_then(|failure| failure.status.zip(failure.grpc_status));
-    let explanation = statuses.map_or_else(
-        || explanation.to_owned(),
-        |(http, grpc)| explanation.replace(&format!("answered {http}"), &format!("answered with gRPC status {grpc}")),
-    );
+    // The general texts name the status of HTTP.
+    let of_proxy =
+        record.failure.as_ref().filter(|failure| failure.written_by.is_some_and(|by| by != Component::Application));
+    let explanation = match of_proxy.and_then(|failure| failure.status.and(failure.grpc_status)) {
+        Some(status) => format!("{explanation} The client got this answer as gRPC status {status}."),
+        None => explanation.to_owned(),
+    };
     let explanation = match (record.verdict.cause(), &record.simulation.calls[..]) {
         (Some(verdict::Cause::HostUnknown), [call]) => match call.sends.host().filter(|host| !host.is_empty()) {
             Some(host) => format!("{explanation} The Host was {host}."),
