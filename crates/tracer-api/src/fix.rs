@@ -13,11 +13,12 @@ mod restart;
 mod waypoint;
 
 pub use limits::FixLimits;
+pub use manifest::{Applicability, ManifestPatch};
 pub use plan::{ClusterFlags, FixStep, ObjectRef, Plan};
 
 use crate::line::json_line;
 use crate::{Code, JsonLine};
-use manifest::{add_header, api_kind, to_yaml};
+use manifest::{add_header, api_kind, to_yaml, write_comments};
 use patch::ObjectPatch;
 use restart::ClientRestart;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -25,7 +26,7 @@ use smallvec::SmallVec;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use tracer_engine::record::{FlowOutcome, FlowRecord, VerdictScope};
-use tracer_istio::fix::{CallEvidence, ObjectChange, Restart, Weakening};
+use tracer_istio::fix::{CallEvidence, ObjectChange, Restart};
 use tracer_istio::mesh::facts::{Fact, Kind, Manager, ObjectKey, ServiceKind};
 use tracer_istio::net::{Endpoint, Name};
 use tracer_istio::verdict::{Cause, Class, Reason, Verdict};
@@ -223,12 +224,6 @@ impl Fix {
         fix
     }
 
-    /// Returns the comments that precede the YAML of a change.
-    pub fn write_comments(change: &ObjectChange) -> String {
-        let label = |weakening: &Weakening| if weakening.is_break() { "Warning" } else { "Lowers protection" };
-        change.weakens.iter().map(|own| format!("# {}: {own}.\n", label(own))).collect::<Vec<_>>().concat()
-    }
-
     fn join(
         objects: impl Iterator<Item = FixObject>,
         restarts: impl Iterator<Item = ClientRestart>,
@@ -269,7 +264,7 @@ pub(crate) fn read_fix<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Fix>
 }
 
 impl From<&tracer_istio::fix::Advice> for Advice {
-    fn from(tracer_istio::fix::Advice { explanation, remedy }: &tracer_istio::fix::Advice) -> Self {
+    fn from(tracer_istio::fix::Advice { explanation, remedy, without_patch: _ }: &tracer_istio::fix::Advice) -> Self {
         Self { explanation: explanation.clone(), remedy: remedy.clone() }
     }
 }
@@ -368,7 +363,7 @@ impl FixObject {
             let wait = (after.kind() == Kind::Gateway).then(|| FixStep::AwaitWaypoint(object.clone()));
             (fields.clone(), [FixStep::Create(fields.as_object()?.clone())].into_iter().chain(wait).collect::<Vec<_>>())
         };
-        let (patch, plan) = (Some(Fix::write_comments(change) + &to_yaml(fields)?), Plan::merge(steps));
+        let (patch, plan) = (Some(write_comments(weakens) + &to_yaml(fields)?), Plan::merge(steps));
         let (commands, extended) = (plan.commands(&ClusterFlags::default()), is_extended.then_some(object));
         let warnings = describe(true).chain(before.iter().filter_map(describe_manager)).collect();
         Some(Self { patch, commands, plan, lowers_protection: describe(false).collect(), warnings, extended })

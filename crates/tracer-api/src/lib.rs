@@ -36,8 +36,8 @@ pub use explain::{
     CallDestination, CallSource, CandidatePath, ExplainAnswer, GatewayHop, Hop, HopAddress, LikelyCase, ProxyReply,
 };
 pub use fix::{
-    Advice, CallFix, CallLookup, Calls, ClusterFlags, FailedCall, Fix, FixLimits, FixReport, FixStep, Fixes, ObjectRef,
-    PatchedVerdict, Plan,
+    Advice, Applicability, CallFix, CallLookup, Calls, ClusterFlags, FailedCall, Fix, FixLimits, FixReport, FixStep,
+    Fixes, ManifestPatch, ObjectRef, PatchedVerdict, Plan,
 };
 pub use impact::{
     CallImpact, ImpactAnswer, ImpactBasis, ImpactCaller, ImpactFixes, ImpactGroup, ImpactMigration, ImpactVerdict,

@@ -69,6 +69,12 @@ pub fn is_assumed(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V4(ip) if find_stand_in(ip).is_some())
 }
 
+/// Returns whether the address stands for an unknown one: a placeholder, an outside host or an outside client. A patch
+/// with such an address would not apply to the real call.
+pub(crate) fn is_stand_in(ip: IpAddr) -> bool {
+    is_assumed(ip) || ip == OUTSIDE_ADDRESS || ip.is_unspecified()
+}
+
 /// Replaces each placeholder in a text by `<pod-ip>`, `<cluster-ip>` or `<node-ip>`. Borrows a text without any.
 pub fn hide_placeholders(text: &str) -> Cow<'_, str> {
     let is_of_address = |c: char| c.is_ascii_digit() || c == '.';

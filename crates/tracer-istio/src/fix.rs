@@ -11,6 +11,7 @@
 //! 4. The module `advice` describes the case and the changes.
 //!
 //! The modules `idle_timeout`, `added_tls` and `lookups` have the fixes for failures that the simulation cannot reproduce.
+//! The module `merged_metrics` has the repair that moves a scrape to another port.
 
 mod added_tls;
 mod advice;
@@ -20,6 +21,7 @@ mod guards;
 mod headless;
 mod idle_timeout;
 mod lookups;
+mod merged_metrics;
 mod mutual_tls;
 pub(crate) mod network_policy;
 mod obstacles;
@@ -37,6 +39,7 @@ pub(crate) mod waypoint;
 pub use added_tls::{find_tls_rule, remove_added_tls};
 pub use idle_timeout::shorten_idle_timeout;
 pub use lookups::admit_lookups;
+pub use merged_metrics::{MergedRepair, MergedScrape};
 pub use restart::{Restart, RestartMethod};
 pub use scrapes::{MERGED_METRICS_PATH, MERGED_METRICS_PORT, SCRAPE_HEADER, has_merged_metrics};
 pub use side_effects::SideEffect;
@@ -85,6 +88,8 @@ pub struct CallEvidence {
 pub struct Advice {
     pub explanation: Option<String>,
     pub remedy: Option<String>,
+    /// The remedy for an answer that withholds the patch.
+    pub without_patch: Option<String>,
 }
 
 /// The changes that repair a list of calls. They can all be applied together.
@@ -137,6 +142,10 @@ pub enum Weakening {
     AllowsOutbound { namespace: Name, to: Endpoint },
     /// A new NetworkPolicy admits connections that the others deny.
     AdmitsConnection { direction: PolicyDirection, from: String, to: String, port: u16 },
+    /// The sidecars of this workload serve its metrics without mutual TLS.
+    ExposesMetrics(ObjectKey),
+    /// A new NetworkPolicy admits the clients of this port to the merged metrics.
+    AdmitsToMergedPort { workload: ObjectKey, port: u16 },
     /// A gateway serves this host and path.
     Publishes(String),
     /// Only a waypoint enforces this policy, which names its kind.
@@ -368,6 +377,14 @@ impl fmt::Display for Weakening {
             Self::AdmitsConnection { direction, from, to, port } => {
                 f.write_str(&network_policy::describe_weakening(*direction, from, to, *port))
             }
+            Self::ExposesMetrics(workload) => write!(
+                f,
+                "any client that can reach port {MERGED_METRICS_PORT} of {workload} can read its metrics, in plaintext"
+            ),
+            Self::AdmitsToMergedPort { workload, port } => write!(
+                f,
+                "the clients of port {port} of {workload} can also reach port {MERGED_METRICS_PORT}, in plaintext"
+            ),
             Self::Publishes(url) => write!(f, "the gateway will serve {url} to its clients"),
             Self::SideEffect(effect) => effect.fmt(f),
         }

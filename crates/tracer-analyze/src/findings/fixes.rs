@@ -2,17 +2,17 @@
 
 use super::FailureGroup;
 use super::judge::FailedWay;
-use super::scrapes::{ScrapeFix, ScrapePlans};
+use super::scrapes::{ADVISE_MERGED, ScrapeFix, ScrapePlans};
 use crate::NOW;
 use crate::analyzers::routes;
 use crate::call::{BY_IP, CallDetail, MESHED_CLIENT, PLAIN_CLIENT, assumed_client};
-use crate::chart::{Chart, Place, locate};
+use crate::chart::{Chart, locate};
 use crate::report::{AnalysisReport, new_finding};
-use std::borrow::Cow;
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use tracer_api::{Finding, FindingCall, ManifestChange, Severity};
+use std::collections::{BTreeSet, HashMap};
+use tracer_api::{Applicability, Finding, FindingCall, ManifestChange, ManifestPatch, Severity};
 use tracer_istio::assumed::hide_placeholders;
+use tracer_istio::explain::explain;
 use tracer_istio::fix::{CallEvidence, Fix, ObjectChange, RejectedCall, find_fix};
 use tracer_istio::mesh::facts::Fact;
 use tracer_istio::mesh::index::Index;
@@ -22,10 +22,21 @@ use tracer_istio::verdict::{Class, Reason, Verdict};
 /// The largest number of calls to one server for which a fix is planned. Planning takes quadratic time.
 const MAX_PLANNED: usize = 64;
 
+const WITHHELD: &str =
+    "Check first whether this call is made and fails. Its patch would lower the protection, so only an error gets it.";
+
 pub(super) struct FixPlanner<'p> {
     pub(super) chart: &'p Chart<'p>,
     pub(super) index: &'p mut Index,
     pub(super) scrapes: ScrapePlans<'p>,
+}
+
+/// The calls for which one fix is planned.
+#[derive(Default)]
+struct PlannedCalls<'c> {
+    rejected: Vec<RejectedCall<'c>>,
+    /// For each way of each group, its position in `rejected`.
+    positions: Vec<Vec<Option<usize>>>,
 }
 
 impl FixPlanner<'_> {
@@ -36,105 +47,125 @@ impl FixPlanner<'_> {
             _ => None,
         };
         let corrected: Vec<Option<Verdict>> = groups.iter().map(correct).collect();
-        let (mut rejected, mut positions, mut alike) = (Vec::new(), Vec::<Vec<Option<usize>>>::new(), HashMap::new());
-        for (group, corrected) in groups.iter().zip(&corrected) {
+        let PlannedCalls { rejected, positions } = self.choose_calls(groups, &corrected);
+        let fix = find_fix(self.index, &rejected);
+        for ((group, positions), corrected) in groups.iter().zip(&positions).zip(&corrected).skip(start) {
+            let mut finding = describe_group(self.chart, group, &fix, positions);
+            let advice = self.add_client_remedy(group, corrected.as_ref(), &mut finding);
+            report.add_simulated(&(self.find_topic(group) + advice), finding);
+        }
+    }
+
+    pub(super) fn add_without_fix(&self, group: &FailureGroup<'_>, report: &mut AnalysisReport) {
+        report.add_simulated(&self.find_topic(group), describe_group(self.chart, group, &Fix::default(), &[None]));
+    }
+
+    /// `corrected` has the verdict of each group after the correction of its client, if there is one.
+    fn choose_calls<'c>(&self, groups: &'c [FailureGroup<'_>], corrected: &[Option<Verdict>]) -> PlannedCalls<'c> {
+        let (mut calls, mut alike) = (PlannedCalls::default(), HashMap::new());
+        for (group, corrected) in groups.iter().zip(corrected) {
             let is_repaired = matches!(self.scrapes.find(group), Some(Ok(_)));
+            let listens = matches!(group.call.detail, CallDetail::KnownPort).then_some(true);
             // Of two assumed scrapers, only one exists. The fix is for the more likely one.
-            let is_real = |own: &&FailedWay<'_>| {
-                group.call.check != "scrape" || own.way.client.name == group.ways[0].way.client.name
-            };
-            let mut own = Vec::new();
+            let is_real =
+                |failed: &&FailedWay<'_>| !is_scrape(group) || failed.way.client.name == group.ways[0].way.client.name;
+            let mut positions = Vec::new();
             for FailedWay { way, verdict, .. } in group.ways.iter().filter(is_real) {
                 let (call, verdict) = match (&group.call.detail, corrected) {
                     (CallDetail::Correction(call, _), Some(verdict)) => (&**call, verdict),
                     _ => (&way.call, verdict),
                 };
+                let is_denied = verdict.reason == Some(Reason::NetworkPolicyDenied);
                 // A rule that admits a stand-in would not admit the real client.
-                let admits_stand_in = way.client.is_assumed && verdict.reason == Some(Reason::NetworkPolicyDenied);
-                let listens = matches!(group.call.detail, CallDetail::KnownPort).then_some(true);
+                let admits_stand_in = way.client.is_assumed && is_denied;
                 let is_planned = !admits_stand_in && !is_repaired && verdict.class == Class::Rejected;
-                let planned = RejectedCall::new(call, verdict, NOW).filter(|_| is_planned);
+                let Some(planned) = RejectedCall::new(call, verdict, NOW).filter(|_| is_planned) else {
+                    positions.push(None);
+                    continue;
+                };
                 // The members of one application lack the same route, so one of them stands for all.
-                let client = (listens.is_none() || verdict.reason == Some(Reason::NetworkPolicyDenied)).then_some(call);
-                own.push(planned.and_then(|planned| {
-                    match alike.entry((client, call.to, &call.sends, planned.reason, planned.cause)) {
-                        Entry::Occupied(known) => Some(*known.get()),
-                        Entry::Vacant(_) if rejected.len() == MAX_PLANNED => None,
-                        Entry::Vacant(entry) => {
-                            rejected.push(RejectedCall {
-                                evidence: CallEvidence { listens, ..CallEvidence::default() },
-                                ..planned
-                            });
-                            Some(*entry.insert(rejected.len() - 1))
-                        }
+                let client = (listens.is_none() || is_denied).then_some(call);
+                positions.push(match alike.entry((client, call.to, &call.sends, planned.reason, planned.cause)) {
+                    Entry::Occupied(known) => Some(*known.get()),
+                    Entry::Vacant(_) if calls.rejected.len() == MAX_PLANNED => None,
+                    Entry::Vacant(entry) => {
+                        let evidence = CallEvidence { listens, ..CallEvidence::default() };
+                        calls.rejected.push(RejectedCall { evidence, ..planned });
+                        Some(*entry.insert(calls.rejected.len() - 1))
                     }
-                }));
+                });
             }
-            positions.push(own);
+            calls.positions.push(positions);
         }
-        let fix = find_fix(self.index, &rejected);
-        for ((group, positions), corrected) in groups.iter().zip(&positions).zip(&corrected).skip(start) {
-            let mut finding = describe_group(self.chart, group, &fix, positions);
-            let mut topic = find_topic(group);
-            if let (CallDetail::Correction(_, remedy), Some(verdict)) = (&group.call.detail, corrected) {
-                if verdict.class == Class::Rejected {
-                    finding.remedy = format!("{remedy} The call then still fails. {}", finding.remedy);
-                } else {
-                    (finding.remedy, finding.patched) = (remedy.clone(), Some(verdict.into()));
-                }
+        calls
+    }
+
+    /// Adds what the client's own configuration can repair. Returns the advice for a scrape, which is a part of its topic.
+    fn add_client_remedy<'s>(
+        &'s self,
+        group: &FailureGroup<'s>,
+        corrected: Option<&Verdict>,
+        finding: &mut Finding,
+    ) -> &'s str {
+        let needs_mtls =
+            matches!(group.ways[0].verdict.reason, Some(Reason::PlaintextToStrict | Reason::TlsWithoutMeshCertificate));
+        match (&group.call.detail, corrected) {
+            (CallDetail::Correction(_, remedy), Some(verdict)) if verdict.class == Class::Rejected => {
+                finding.remedy = format!("{remedy} The call then still fails. {}", finding.remedy);
             }
-            match self.scrapes.find(group) {
-                Some(Ok(ScrapeFix { remedy, changes, patched })) => {
-                    topic.push_str(remedy);
-                    (finding.remedy, finding.changes, finding.patched) =
-                        ((*remedy).to_owned(), changes.clone(), patched.clone());
-                }
-                Some(Err(advice)) => {
-                    prefer(advice, &mut finding);
-                    topic.push_str(advice);
-                }
-                None => {}
+            (CallDetail::Correction(_, remedy), Some(verdict)) => {
+                (finding.remedy, finding.patched) = (remedy.clone(), Some(verdict.into()));
             }
-            if let (
-                CallDetail::WayIntoMesh(advice),
-                Some(Reason::PlaintextToStrict | Reason::TlsWithoutMeshCertificate),
-            ) = (&group.call.detail, group.ways[0].verdict.reason)
-            {
-                prefer(advice, &mut finding);
+            (CallDetail::WayIntoMesh(advice), _) if needs_mtls => prefer(advice, finding),
+            _ => {}
+        }
+        match self.scrapes.find(group) {
+            Some(Ok(ScrapeFix { remedy, changes, .. })) if is_withheld(group.severity, changes) => {
+                finding.remedy = format!("{WITHHELD} {ADVISE_MERGED}");
+                remedy
             }
-            if group.severity == Severity::Guess && finding.changes.iter().any(|own| !own.lowers_protection.is_empty())
-            {
-                (finding.changes, finding.patched) = (Vec::new(), None);
-                "Check first whether this call is made. Its patch would lower the protection, so a guess gets none."
-                    .clone_into(&mut finding.remedy);
+            Some(Ok(ScrapeFix { remedy, changes, patched })) => {
+                (finding.remedy, finding.changes, finding.patched) =
+                    ((*remedy).to_owned(), changes.clone(), patched.clone());
+                remedy
             }
-            report.add_simulated(&topic, finding);
+            Some(Err(advice)) => {
+                prefer(advice, finding);
+                advice
+            }
+            None => "",
         }
     }
 
-    pub(super) fn add_without_fix(&self, group: &FailureGroup<'_>, report: &mut AnalysisReport) {
-        report.add_simulated(&find_topic(group), describe_group(self.chart, group, &Fix::default(), &[None]));
+    /// Returns the topic of the call. Denials have that of their policy instead, whichever server it protects.
+    fn find_topic(&self, group: &FailureGroup<'_>) -> String {
+        let FailedWay { way, verdict, .. } = &group.ways[0];
+        let is_denied = matches!(verdict.reason, Some(Reason::AuthorizationDenied | Reason::NetworkPolicyDenied));
+        if is_denied
+            && !group.call.topic.is_empty()
+            && !is_scrape(group)
+            && let Some(policy) =
+                explain(self.index, &way.call, NOW).ok().and_then(|mut answer| answer.steps.pop()?.object)
+        {
+            return policy.key.to_string();
+        }
+        group.call.topic.clone()
     }
+}
+
+fn is_scrape(group: &FailureGroup<'_>) -> bool {
+    matches!(group.call.detail, CallDetail::Scrape(_))
+}
+
+/// Returns whether a finding is too unsure for these changes.
+fn is_withheld(severity: Severity, changes: &[ManifestChange]) -> bool {
+    severity != Severity::Error && changes.iter().any(|change| !change.lowers_protection.is_empty())
 }
 
 /// Makes this advice the remedy, and the patch of the finding its alternative.
 fn prefer(advice: &str, finding: &mut Finding) {
     let patch = if finding.changes.is_empty() { "" } else { " As a last resort, apply the patch." };
     finding.remedy = format!("{advice}{patch}");
-}
-
-/// Returns the topic of the call. Denials have that of their policies instead, whichever server they protect.
-fn find_topic(FailureGroup { call, ways, .. }: &FailureGroup<'_>) -> String {
-    let FailedWay { verdict, decision, .. } = &ways[0];
-    let words: Vec<&str> = decision.split([' ', ',', '[', ']', ':', ';']).filter(|word| !word.is_empty()).collect();
-    let policies = words.windows(2).filter(|pair| pair[0].ends_with("Policy") || pair[0].ends_with("Policies"));
-    let policies: Vec<&str> = policies.map(|pair| pair[1]).filter(|name| name.contains('/')).collect();
-    let is_denied = matches!(verdict.reason, Some(Reason::AuthorizationDenied | Reason::NetworkPolicyDenied));
-    if is_denied && !policies.is_empty() && !call.topic.is_empty() && call.check != "scrape" {
-        policies.join(" ")
-    } else {
-        call.topic.clone()
-    }
 }
 
 /// Returns the finding of a group. `positions` has the position of each of its ways in the fix.
@@ -158,8 +189,15 @@ fn describe_group(chart: &Chart<'_>, group: &FailureGroup<'_>, fix: &Fix, positi
     }
     let repairs: Option<Vec<_>> = positions.iter().map(|position| fix.repairs[(*position)?].as_ref()).collect();
     let needed: BTreeSet<usize> = repairs.iter().flatten().flat_map(|repair| &repair.by).copied().collect();
-    let changes: Option<Vec<_>> = needed.iter().map(|change| describe_change(chart, &fix.changes[*change])).collect();
-    let changes = changes.unwrap_or_default();
+    let changes: Option<Vec<_>> =
+        needed.iter().map(|change| describe_change(chart, &fix.changes[*change], Applicability::Simulated)).collect();
+    let without_patch = advice.without_patch.unwrap_or_else(|| general.remedy.to_owned());
+    let is_repaired = positions[0].is_some_and(|position| fix.repairs[position].is_some());
+    let (remedy, changes) = match changes.unwrap_or_default() {
+        changes if is_withheld(*severity, &changes) => (format!("{WITHHELD} {without_patch}"), Vec::new()),
+        changes if changes.is_empty() && is_repaired => (without_patch, changes),
+        changes => (advice.remedy.unwrap_or(without_patch), changes),
+    };
     let patched = repairs.filter(|_| !changes.is_empty()).map(|repairs| (&repairs[0].then).into());
     let describe_way = |FailedWay { way, verdict, .. }: &FailedWay<'_>| FindingCall {
         from: way.client.name.clone(),
@@ -170,7 +208,6 @@ fn describe_group(chart: &Chart<'_>, group: &FailureGroup<'_>, fix: &Fix, positi
         send: way.send().into(),
         class: verdict.class.code().into(),
     };
-    let remedy = advice.remedy.unwrap_or_else(|| general.remedy.to_owned());
     let show = |text: &str| hide_placeholders(&name_assumed_clients(text, call.check)).into_owned();
     Finding {
         calls: ways.iter().map(describe_way).collect(),
@@ -196,33 +233,25 @@ fn name_assumed_clients(text: &str, check: &str) -> String {
     })
 }
 
-/// Returns the change of the manifests for the change of a fact. Returns `None` if it would contain a placeholder.
-fn describe_change(chart: &Chart<'_>, change: &ObjectChange) -> Option<ManifestChange> {
+/// Returns the change of the manifests for the change of a fact. Returns `None` if it would name a stand-in for a client.
+pub(super) fn describe_change(
+    chart: &Chart<'_>,
+    change: &ObjectChange,
+    applicability: Applicability,
+) -> Option<ManifestChange> {
     let (kind, key) = (change.after.kind().api_name(), change.after.key());
-    let fix = tracer_api::Fix::for_changes(std::slice::from_ref(change));
-    let lowers_protection = fix.lowers_protection;
-    if let (Some(Fact::Pod(before)), Fact::Pod(after)) = (&change.before, &change.after) {
-        let workload = &chart.workloads[chart.find_workload(after)?];
-        let added = after.labels.iter().filter(|(key, value)| before.labels.get(key) != Some(value));
-        let labels: BTreeMap<&str, &str> = added.map(|(key, value)| (key.as_str(), value.as_str())).collect();
-        let body = workload.patch_template(serde_json::json!({"metadata": {"labels": labels}}));
+    let mut patch = ManifestPatch::new(change, applicability)?;
+    if let Fact::Pod(pod) = &change.after {
+        let workload = &chart.workloads[chart.find_workload(pod)?];
+        patch.fields =
+            workload.patch_template(serde_json::json!({"metadata": {"labels": patch.fields["metadata"]["labels"]}}));
         let (place, object) = chart.describe(&workload.place("/metadata/labels"));
-        let patch = tracer_api::Fix::write_comments(change) + &serde_saphyr::to_string(&body).ok()?;
-        return Some(ManifestChange { object, action: "change".into(), place: Some(place), patch, lowers_protection });
+        return Some(patch.into_change(object, "change", Some(place)));
     }
-    let stand_ins = assumed_client(PLAIN_CLIENT).namespace;
-    let patch = fix.patch.filter(|patch| {
-        !patch.is_empty() && !patch.contains(stand_ins.as_str()) && matches!(hide_placeholders(patch), Cow::Borrowed(_))
-    })?;
-    // Objects without a namespace are read into `default`, but installed in the namespace of the release.
-    let patch = patch.replacen("\n  namespace: default\n", "\n", 1);
     let object = change.before.as_ref().and_then(|_| chart.find(kind, &key.namespace, &key.name));
-    let place = object.map(|at| Place::new(at, if kind == "Service" { "/spec/ports" } else { "/spec" }));
-    Some(ManifestChange {
-        object: format!("{kind} {key}"),
-        action: if change.before.is_some() { "change" } else { "add" }.into(),
-        place: place.map(|place| locate(&chart.objects[place.object], &place.pointer, None)),
-        patch,
-        lowers_protection,
-    })
+    let place =
+        object.map(|at| locate(&chart.objects[at], if kind == "Service" { "/spec/ports" } else { "/spec" }, None));
+    let change =
+        patch.into_change(format!("{kind} {key}"), if change.before.is_some() { "change" } else { "add" }, place);
+    (!change.patch.contains(assumed_client(PLAIN_CLIENT).namespace.as_str())).then_some(change)
 }

@@ -1,23 +1,26 @@
 //! Repairs the scrapes of a scraper without mutual TLS, and leaves the scraped ports STRICT: with the metrics that a
-//! sidecar merges, or else with Istio's certificates.
+//! sidecar merges, or else with Istio's certificates. `MergedScrape` plans the server's side, and this module edits the
+//! scraper's configuration.
 
 use super::FailureGroup;
+use super::fixes::describe_change;
 use crate::NOW;
-use crate::call::{CallDetail, Dialled, ImpliedCall, Scrape, ScrapeSource};
+use crate::call::{CallDetail, ImpliedCall, Scrape, ScrapeSource};
 use crate::chart::{Chart, ChartWorkload, Place, items, port_number};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashMap, HashSet};
-use tracer_api::{ManifestChange, PatchedVerdict};
+use tracer_api::{Applicability, ManifestChange, ManifestPatch, PatchedVerdict};
 use tracer_apps::FirstBytes;
-use tracer_istio::fix::{MERGED_METRICS_PATH, MERGED_METRICS_PORT, has_merged_metrics};
-use tracer_istio::mesh::facts::{Enrolment, PolicyDirection};
+use tracer_istio::fix::{MERGED_METRICS_PATH, MERGED_METRICS_PORT, MergedRepair, MergedScrape, Weakening};
+use tracer_istio::mesh::facts::Enrolment;
 use tracer_istio::mesh::index::Index;
-use tracer_istio::predict::predict;
-use tracer_istio::verdict::{Cause, Class, Reason, Verdict};
+use tracer_istio::verdict::{Cause, Reason};
 
 const USE_MERGED: &str = "Scrape the metrics that each sidecar merges on port 15020, as the patches do. That works with or \
     without a sidecar in the scraper, and the application's own port keeps requiring mutual TLS. The series of the proxy \
     come with them, and `up` no longer shows whether the application answered.";
+pub(super) const ADVISE_MERGED: &str = "Scrape the metrics that each sidecar merges on port 15020: name the application's \
+    port in the pod's annotation `prometheus.io/port`, and admit the scraper to port 15020 in any NetworkPolicy.";
 const USE_CERTIFICATES: &str = "Let the scraper present Istio's certificate, as the patch does. First give it a sidecar that \
     captures nothing and writes its certificates to /etc/prom-certs (https://istio.io/latest/docs/ops/integrations/prometheus/#tls-settings).";
 const USE_SIDECAR: &str = "To keep mutual TLS, give the scraper a sidecar, and declare the port without the protocol HTTP \
@@ -41,11 +44,11 @@ type Target<'c> = (&'c ImpliedCall, &'c Scrape, bool);
 
 struct ScrapePlanner<'p, 'c> {
     chart: &'p Chart<'p>,
-    index: &'p Index,
+    index: &'p mut Index,
     /// The port and the path that the sidecars of each workload merge.
     merged: HashMap<usize, (u16, String)>,
     /// The changed endpoints of each monitor, with the name of their field.
-    monitors: HashMap<usize, (&'static str, Value)>,
+    monitors: HashMap<usize, (&'static str, Value, Applicability)>,
     plans: ScrapePlans<'c>,
 }
 
@@ -77,7 +80,7 @@ fn is_merged_port_closed(group: &FailureGroup<'_>) -> bool {
 /// Plans all scrapes of one endpoint, job or annotation together, because a change of it affects each of its targets.
 pub(super) fn plan_scrapes<'c: 'g, 'g>(
     chart: &Chart<'_>,
-    index: &Index,
+    index: &mut Index,
     calls: &'c [ImpliedCall],
     failures: impl Iterator<Item = &'g FailureGroup<'c>>,
 ) -> ScrapePlans<'c> {
@@ -86,19 +89,12 @@ pub(super) fn plan_scrapes<'c: 'g, 'g>(
     let mut failing: HashMap<(&Place, &str), bool> = HashMap::new();
     // The servers whose merged port a fix admits. Their other scrapes use that port too.
     let mut admitted: HashSet<&str> = HashSet::new();
-    for group in failures.filter(|own| own.call.check == "scrape") {
+    for group in failures.filter(|group| matches!(group.call.detail, CallDetail::Scrape(_))) {
         let key = (&group.call.place, &*group.call.server);
         if lacks_mutual_tls(group) {
             failing.insert(key, group.ways.len() >= group.call.ways.len());
         } else if is_merged_port_closed(group) {
-            let CallDetail::Scrape(scrape) = &group.call.detail else { continue };
-            let workload = chart.find_workload(&scrape.pod).map(|at| &chart.workloads[at]);
-            let change = workload.and_then(|own| planner.admit_merged_port(own, read_annotations(own)?.0));
-            admitted.extend(change.is_some().then_some(key.1));
-            planner
-                .plans
-                .0
-                .insert(key, Ok(ScrapeFix { remedy: ADMIT_MERGED, changes: Vec::from_iter(change), patched: None }));
+            planner.plans.0.insert(key, Err(ADMIT_MERGED.to_owned()));
         }
     }
     let mut by_source: BTreeMap<_, (Vec<Target<'c>>, bool)> = BTreeMap::new();
@@ -140,31 +136,24 @@ impl<'c> ScrapePlanner<'_, 'c> {
             let at = self.chart.find_workload(&scrape.pod).ok_or("the manifests lack the pod template")?;
             let (workload, wanted) = (&self.chart.workloads[at], (call.ways[0].call.to.port, scrape.path.clone()));
             let annotated = read_annotations(workload);
-            let dialled = Dialled::pod_ip(&scrape.pod, MERGED_METRICS_PORT);
-            let ways =
-                call.ways.iter().flat_map(|way| way.client.dial(&dialled, &[FirstBytes::Http], MERGED_METRICS_PATH));
-            let verdicts: Vec<_> = ways.map(|way| predict(self.index, &way.call, NOW)).collect();
-            let taken = annotated.as_ref().or(self.merged.get(&at)).or(merged.get(&at));
-            let is_closed = verdicts[0].cause() == Some(Cause::PolicyIngress);
-            let policy = (is_closed && may_admit).then(|| self.admit_merged_port(workload, wanted.0)).flatten();
-            let is_unreachable = |own: &Verdict| {
-                matches!(own.class, Class::Rejected | Class::Undetermined)
-                    && !(is_closed && own.cause() == Some(Cause::PolicyIngress))
-            };
-            let obstacles = [
-                (!has_merged_metrics(&scrape.pod), "a pod has no sidecar that merges metrics"),
-                (
-                    call.ways[0].wire == FirstBytes::Tls || scrape.has_extras,
-                    "the scrape has TLS, credentials or parameters",
-                ),
-                (taken.is_some_and(|own| *own != wanted), "a sidecar merges only one port and path"),
-                (is_closed && policy.is_none(), "a NetworkPolicy closes that port"),
-                (verdicts.iter().any(is_unreachable), "the scraper cannot reach that port"),
-            ];
-            obstacles.iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, why)| Err(*why))?;
-            let changes =
-                annotated.is_none().then(|| self.annotate(workload, &wanted)).into_iter().chain(policy).collect();
-            fixes.push(ScrapeFix { remedy: USE_MERGED, changes, patched: (!is_closed).then(|| (&verdicts[0]).into()) });
+            let moved = MergedScrape { pod: &scrape.pod, port: wanted.0, as_of: NOW };
+            if call.ways[0].wire == FirstBytes::Tls || scrape.has_extras {
+                return Err("the scrape has TLS, credentials or parameters");
+            }
+            let scrapes: Vec<_> = call.ways.iter().map(|way| &way.call).collect();
+            let MergedRepair { policy, then } = moved.repair(self.index, &scrapes, may_admit)?;
+            if annotated.as_ref().or(self.merged.get(&at)).or(merged.get(&at)).is_some_and(|taken| *taken != wanted) {
+                return Err("a sidecar merges only one port and path");
+            }
+            let applicability = if then.is_some() { Applicability::Simulated } else { Applicability::Unsimulated };
+            let policy = policy.and_then(|policy| describe_change(self.chart, &policy, applicability));
+            let changes = annotated
+                .is_none()
+                .then(|| self.annotate(workload, &moved, &wanted.1))
+                .into_iter()
+                .chain(policy)
+                .collect();
+            fixes.push(ScrapeFix { remedy: USE_MERGED, changes, patched: then.as_ref().map(Into::into) });
             merged.insert(at, wanted);
         }
         let (call, scrape, _) = targets.first().ok_or("the scrape already uses it")?;
@@ -178,7 +167,12 @@ impl<'c> ScrapePlanner<'_, 'c> {
             ScrapeSource::Job { doubles_dollars } => Some(self.add_rules(call, scrape, doubles_dollars)),
             ScrapeSource::ServiceAnnotation | ScrapeSource::PodAnnotation => {
                 let annotations = json!({"prometheus.io/port": MERGED_METRICS_PORT.to_string(), "prometheus.io/path": MERGED_METRICS_PATH});
-                Some(self.change_object(&call.place, &json!({"metadata": {"annotations": annotations}}), None))
+                Some(self.change_object(
+                    &call.place,
+                    json!({"metadata": {"annotations": annotations}}),
+                    None,
+                    Applicability::Simulated,
+                ))
             }
         };
         for fix in &mut fixes {
@@ -208,55 +202,29 @@ impl<'c> ScrapePlanner<'_, 'c> {
             "keyFile": "/etc/prom-certs/key.pem",
             "insecureSkipVerify": true,
         });
+        self.monitors.get_mut(&call.place.object)?.2 = Applicability::Unsimulated;
         Some(vec![ScrapeFix { remedy: USE_CERTIFICATES, changes: Vec::new(), patched: None }; targets.len()])
     }
 
     fn edit_endpoint(&mut self, place: &Place, field: &'static str, at: usize) -> Option<&mut Value> {
         let written = &self.chart.objects[place.object].value["spec"][field];
         written.get(at).filter(|own| own.is_object())?;
-        self.monitors.entry(place.object).or_insert_with(|| (field, written.clone())).1.get_mut(at)
+        self.monitors
+            .entry(place.object)
+            .or_insert_with(|| (field, written.clone(), Applicability::Simulated))
+            .1
+            .get_mut(at)
     }
 
-    fn annotate(&self, workload: &ChartWorkload<'_>, (port, path): &(u16, String)) -> ManifestChange {
-        let annotations =
-            json!({"prometheus.io/scrape": "true", "prometheus.io/port": port.to_string(), "prometheus.io/path": path});
-        let opens = format!(
-            "any client that can reach port {MERGED_METRICS_PORT} of {} can read its metrics, in plaintext",
-            workload.name
-        );
+    fn annotate(&self, workload: &ChartWorkload<'_>, scrape: &MergedScrape<'_>, path: &str) -> ManifestChange {
+        let annotations: Value = scrape.list_annotations(Some(path)).into_iter().collect();
         let fields = workload.patch_template(json!({"metadata": {"annotations": annotations}}));
-        self.change_object(&workload.place("/metadata/annotations"), &fields, Some(opens))
-    }
-
-    /// Returns a NetworkPolicy that admits to the sidecar's port the peers for which a rule names the port of the metrics.
-    fn admit_merged_port(&self, workload: &ChartWorkload<'_>, port: u16) -> Option<ManifestChange> {
-        let name = workload.ports.iter().find(|own| own.number == port).map(|own| own.name);
-        let is_port =
-            |own: &Value| port_number(&own["port"]) == Some(port) || name.is_some() && own["port"].as_str() == name;
-        let policies = self.index.selecting_policies(&workload.pods[0], PolicyDirection::Ingress);
-        let written =
-            policies.iter().filter_map(|own| self.chart.find("NetworkPolicy", &own.key.namespace, &own.key.name));
-        let rules = written.flat_map(|at| items(&self.chart.objects[at].value["spec"]["ingress"]));
-        let widen = |rule: &Value| {
-            let mut rule = rule.clone();
-            rule["ports"] = json!([{"port": MERGED_METRICS_PORT}]);
-            rule
-        };
-        let ingress: Vec<Value> = rules.filter(|rule| items(&rule["ports"]).any(is_port)).map(widen).collect();
-        let source = &self.chart.objects[workload.object];
-        let selector =
-            source.value["spec"].get("selector").filter(|own| own["matchLabels"].is_object() && !ingress.is_empty())?;
-        let name = format!("{}-merged-metrics", workload.pods[0].workload.name);
-        self.chart.find("NetworkPolicy", source.namespace(), &name).is_none().then_some(())?;
-        let opens = format!(
-            "the clients of port {port} of {} can also reach port {MERGED_METRICS_PORT}, in plaintext",
-            workload.name
-        );
-        let spec = json!({"spec": {"podSelector": selector, "policyTypes": ["Ingress"], "ingress": ingress}});
-        let patch =
-            write_object(["networking.k8s.io/v1", "NetworkPolicy", source.namespace(), &name], &spec, Some(&opens));
-        let object = format!("NetworkPolicy {}/{name}", workload.namespace());
-        Some(ManifestChange { object, action: "add".into(), place: None, patch, lowers_protection: vec![opens] })
+        self.change_object(
+            &workload.place("/metadata/annotations"),
+            fields,
+            Some(scrape.weakening()),
+            Applicability::Simulated,
+        )
     }
 
     /// Returns the rules that point the job at the sidecars of this one workload.
@@ -276,28 +244,38 @@ impl<'c> ScrapePlanner<'_, 'c> {
                 json!({"source_labels": sources, "regex": regex, "target_label": target, "replacement": replacement})
             });
         let (place, object) = self.chart.describe(&call.place);
-        let patch = write_yaml(&json!({"relabel_configs": rules}));
-        ManifestChange { object, action: "append".into(), place: Some(place), patch, lowers_protection: Vec::new() }
+        let patch = ManifestPatch {
+            fields: json!({"relabel_configs": rules}),
+            weakens: Vec::new(),
+            applicability: Applicability::Simulated,
+        };
+        patch.into_change(object, "append", Some(place))
     }
 
-    fn change_object(&self, place: &Place, fields: &Value, opens: Option<String>) -> ManifestChange {
-        let source = &self.chart.objects[place.object];
-        let head = [source.api_version(), source.kind(), source.namespace(), source.name()];
-        let ((place, object), patch) = (self.chart.describe(place), write_object(head, fields, opens.as_deref()));
-        ManifestChange {
+    fn change_object(
+        &self,
+        place: &Place,
+        mut fields: Value,
+        weakens: Option<Weakening>,
+        applicability: Applicability,
+    ) -> ManifestChange {
+        let (source, (place, object)) = (&self.chart.objects[place.object], self.chart.describe(place));
+        fields["apiVersion"] = source.api_version().into();
+        fields["kind"] = source.kind().into();
+        fields["metadata"]["name"] = source.name().into();
+        fields["metadata"]["namespace"] = source.namespace().into();
+        ManifestPatch { fields, weakens: Vec::from_iter(weakens), applicability }.into_change(
             object,
-            action: "change".into(),
-            place: Some(place),
-            patch,
-            lowers_protection: Vec::from_iter(opens),
-        }
+            "change",
+            Some(place),
+        )
     }
 
     /// Adds the change of each monitor to the fixes of its scrapes. A merge replaces a list, so it has all endpoints.
     fn finish(mut self) -> ScrapePlans<'c> {
-        let describe = |(object, (field, endpoints)): (&usize, &(&str, Value))| {
+        let describe = |(object, (field, endpoints, applicability)): (&usize, &(&str, Value, Applicability))| {
             let place = Place::new(*object, &format!("/spec/{field}"));
-            (*object, self.change_object(&place, &json!({"spec": {*field: endpoints}}), None))
+            (*object, self.change_object(&place, json!({"spec": {*field: endpoints}}), None, *applicability))
         };
         let changes: HashMap<usize, ManifestChange> = self.monitors.iter().map(describe).collect();
         for ((place, _), plan) in &mut self.plans.0 {
@@ -327,24 +305,4 @@ fn point_endpoint(endpoint: &mut Value, kind: &str) {
     let replacement = format!("${{1}}:{MERGED_METRICS_PORT}");
     let rule = json!({"sourceLabels": ["__address__"], "regex": "(.+):[0-9]+", "targetLabel": "__address__", "replacement": replacement});
     endpoint[field] = items(&endpoint[field]).cloned().chain([rule]).collect();
-}
-
-/// Writes the fields of an object, after a comment about what they open.
-fn write_object([api_version, kind, namespace, name]: [&str; 4], fields: &Value, opens: Option<&str>) -> String {
-    let mut object = json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name}});
-    // Objects without a namespace are read into `default`, but installed in the namespace of the release.
-    if namespace != "default" {
-        object["metadata"]["namespace"] = namespace.into();
-    }
-    match fields.get("spec") {
-        Some(spec) => object["spec"] = spec.clone(),
-        None => object["metadata"]["annotations"] = fields["metadata"]["annotations"].clone(),
-    }
-    opens.map(|text| format!("# Lowers protection: {text}.\n")).unwrap_or_default() + &write_yaml(&object)
-}
-
-/// The values come from the manifests, so each line is cleaned.
-fn write_yaml(value: &Value) -> String {
-    let text = serde_saphyr::to_string(value).unwrap_or_default();
-    text.lines().flat_map(|line| [tracer_text::request_text(line).to_string(), "\n".to_owned()]).collect()
 }

@@ -48,7 +48,7 @@ fn annotated_pods_expose_nothing_new() {
 fn certificates_serve_where_a_sidecar_cannot_merge() {
     for endpoints in ["{port: http-metrics}, {port: http}", "{port: http, basicAuth: {}}"] {
         let patches = repair(&[&server("web")[..], &[monitor("ServiceMonitor", endpoints)]].concat());
-        assert!(patches.contains("enableHttp2: false"), "{patches}");
+        assert!(patches.contains("enableHttp2: false") && patches.contains("# Not simulated"), "{patches}");
         assert!(patches.contains("cert-chain.pem") && !patches.contains("PERMISSIVE"), "{patches}");
     }
 }
@@ -92,9 +92,10 @@ fn a_network_policy_gets_the_merged_port_for_the_same_peers() {
     let patched = apply_patches(&objects);
     assert_eq!(
         patched.last().unwrap()["spec"]["ingress"],
-        yaml("[{from: [{namespaceSelector: {}}], ports: [{port: 15020}]}]")
+        yaml("[{from: [{namespaceSelector: {}, podSelector: {}}], ports: [{protocol: TCP, port: 15020}]}]")
     );
     assert_eq!(analyze(&patched).hints, 0);
+    assert!(analyze(&objects).findings[0].patched.is_some() && !repair(&objects).contains("Not simulated"));
 }
 
 #[test]

@@ -1,8 +1,61 @@
 //! Writes the fields of an object as a manifest.
 
+use crate::{ManifestChange, ManifestPlace};
 use serde_json::Value;
 use std::collections::BTreeMap;
+use tracer_istio::fix::{ObjectChange, Weakening};
 use tracer_istio::mesh::facts::{Fact, Kind};
+
+/// Whether the simulation has shown that a patch repairs its call.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Applicability {
+    Simulated,
+    Unsimulated,
+}
+
+/// The fields that a fix writes into the manifests.
+#[derive(Debug)]
+pub struct ManifestPatch {
+    pub fields: Value,
+    pub weakens: Vec<Weakening>,
+    pub applicability: Applicability,
+}
+
+impl ManifestPatch {
+    /// Returns `None` for a kind of object that fixes never create or change.
+    pub fn new(ObjectChange { before, after, weakens }: &ObjectChange, applicability: Applicability) -> Option<Self> {
+        let fields = match before {
+            Some(before) => super::patch::diff_objects(before, after)?.fields,
+            None => super::patch::new_object(after)?,
+        };
+        Some(Self { fields: add_header(after, fields)?, weakens: weakens.clone(), applicability })
+    }
+
+    pub fn into_change(self, object: String, action: &'static str, place: Option<ManifestPlace>) -> ManifestChange {
+        let Self { mut fields, weakens, applicability } = self;
+        // Objects without a namespace are read into `default`, but installed in the namespace of the release.
+        if let Some(Value::Object(metadata)) = fields.get_mut("metadata") {
+            metadata.retain(|field, value| field != "namespace" || *value != "default");
+        }
+        let mut patch = write_comments(&weakens);
+        if applicability == Applicability::Unsimulated {
+            patch.push_str("# Not simulated: check the call after you apply this.\n");
+        }
+        // The values can come from the manifests, so each line is cleaned.
+        for line in to_yaml(fields).unwrap_or_default().lines() {
+            patch.extend([&*tracer_text::request_text(line), "\n"]);
+        }
+        let lowering = weakens.iter().filter(|weakening| !weakening.is_break());
+        let lowers_protection = lowering.map(|weakening| format!("{weakening}.")).collect();
+        ManifestChange { object, action: action.into(), place, patch, lowers_protection }
+    }
+}
+
+/// Returns the comments that precede the YAML of a change.
+pub(super) fn write_comments(weakens: &[Weakening]) -> String {
+    let label = |weakening: &Weakening| if weakening.is_break() { "Warning" } else { "Lowers protection" };
+    weakens.iter().map(|weakening| format!("# {}: {weakening}.\n", label(weakening))).collect::<Vec<_>>().concat()
+}
 
 pub(super) fn add_header(fact: &Fact, mut body: Value) -> Option<Value> {
     let (api_version, kind) = api_kind(fact)?;

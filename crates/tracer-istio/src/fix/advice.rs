@@ -67,6 +67,13 @@ pub(super) fn describe_case(
     if !knows_request && cause.is_some_and(Cause::needs_request) {
         return CaseTexts::default();
     }
+    if reason == R::NetworkPolicyDenied
+        && let remedy @ Some(_) = super::network_policy::describe_unknown_peer(index, call, as_of)
+    {
+        let setting =
+            find_source(index, call, as_of).and_then(|pod| super::network_policy::describe_cut_lifelines(index, pod));
+        return CaseTexts { remedy, setting, ..CaseTexts::default() };
+    }
     if let Some((call, outcome)) = find_gateway_leg(index, rejected, outcomes) {
         let context = FixContext::new(index, &call, &outcome, as_of);
         return gateways::describe_at_gateway(&context, cause, knows_request).unwrap_or_default();
@@ -113,11 +120,12 @@ pub(super) fn describe_case(
         (R::AuthorizationDenied, _) if outcome.path.ends_at_waypoint() => {
             denials::describe_denial(&context, knows_request)
         }
+        (R::NoHealthyUpstream, None) => routes::describe_missing_endpoints(&context),
+        (R::GrpcOverHttp1, _) => routes::describe_grpc_port(&context),
         _ if context.has_gateway() => None,
         (_, Some(C::ServiceNotVisible)) => routes::describe_hidden_service(&context),
         (_, Some(C::DestinationRuleDisable | C::DestinationRule)) => policies::describe_destination_rule(&context),
         (_, Some(C::MixedHeadlessEndpoints | C::EndpointWithoutLabel)) => policies::describe_unlabelled_pods(&context),
-        (R::NoHealthyUpstream, None) => routes::describe_missing_endpoints(&context),
         (R::MtlsNotTerminated | R::IdentityMismatch | R::StalePodIp, None) => routes::describe_old_address(&context),
         (R::TimedOut, None) => routes::describe_closed_port(&context),
         (R::AuthorizationDenied, _) | (R::AmbientPolicyDenied, None) => {
@@ -157,7 +165,7 @@ pub(super) fn describe_case(
     let is_about_protocol = matches!(reason, R::TlsToHttpPort | R::NotHttpOnHttpPort) && !context.sends_http()
         || matches!(cause, Some(C::NonHttpOnHttpNamedPort | C::SourceSniffs | C::HttpCodec));
     if let Some(port) = context.server_port().filter(|_| is_about_protocol && needs_http(&context)) {
-        texts.remedy = Some(plaintext::describe_obstacle(&port, Obstacle::HttpRoutes));
+        texts.remedy = Some(plaintext::describe_obstacle(&context, &port, Obstacle::HttpRoutes));
     }
     if let Some(caution) = describe_cost_of_remedy(&context, reason, cause) {
         let remedy = texts.remedy.as_deref().unwrap_or(reason_text(reason, cause).remedy);
@@ -195,6 +203,7 @@ impl CaseTexts {
             repair.iter().flat_map(|repair| &repair.by).map(|change| &changes[*change]).collect();
         let weakens =
             changes.iter().flat_map(|change| &change.weakens).any(|own| !matches!(own, Weakening::SideEffect(_)));
+        let without_patch = safer.clone().or_else(|| remedy.clone());
         let remedy = match (changes::describe(&changes), safer, goal) {
             (None, ..) => remedy,
             (Some(patch), Some(safer), _) if weakens => {
@@ -204,7 +213,7 @@ impl CaseTexts {
             (Some(patch), ..) => Some(format!("Apply the patch: it {patch}.")),
         };
         let remedy = remedy.map(|remedy| [remedy].into_iter().chain(setting).collect::<Vec<_>>().join(" "));
-        Advice { explanation, remedy }
+        Advice { explanation, remedy, without_patch }
     }
 }
 

@@ -6,6 +6,7 @@
 use super::context::find_unused_key;
 use super::selectors::{WorkloadLabels, is_kept, selects_other_workloads};
 use super::{Proposal, ProposedObject, RejectedCall, Weakening};
+use crate::assumed::is_stand_in;
 use crate::mesh::facts::{
     Fact, Kind, LabelExpression, LabelOperator, LabelSelector, Labels, NetworkPeer, NetworkPolicy, NetworkPort,
     NetworkRule, ObjectKey, Pod, PolicyDirection,
@@ -56,6 +57,26 @@ pub(super) fn describe_cut_lifelines(index: &Index, client: &Arc<Pod>) -> Option
     });
     let sentences: Vec<String> = sentences.collect();
     (!sentences.is_empty()).then(|| format!("That is not enough for {}. {}", client.workload.name, sentences.join(" ")))
+}
+
+/// Returns the remedy for a denial whose peer is outside the cluster, at an unknown address.
+pub(super) fn describe_unknown_peer(index: &Index, call: &Call, as_of: Ktime) -> Option<String> {
+    find_wire_connections(index, call, as_of).into_iter().find_map(|connection| {
+        let check = connection.clone().check(index);
+        let SideCheck { direction, pod, .. } = check.possible_denial()?;
+        let peers =
+            if *direction == PolicyDirection::Ingress { "clients or of their load balancer" } else { "called host" };
+        matches!(connection.subject_and_peer(*direction).1, WireEnd::Outside(ip) if is_stand_in(*ip)).then(|| {
+            format!(
+                "Add an {} rule for port {} to a NetworkPolicy of {}/{}, with an `ipBlock` for the addresses of the \
+                 {peers}. There is no patch, because these addresses are unknown.",
+                direction.field(),
+                connection.port,
+                pod.key.namespace,
+                pod.workload.name
+            )
+        })
+    })
 }
 
 /// Returns whether outcomes with a denial reproduce an observed failure. The evidence may have settled a doubt, or the
@@ -139,8 +160,7 @@ pub(super) fn admit(index: &Index, connection: &WireConnection, side: &SideCheck
     let (pod, direction) = (&side.pod, side.direction);
     let namespace = &pod.key.namespace;
     let own = WorkloadSelector::find(index, pod).filter(|_| !pod.host_network)?;
-    let isolating = side.policies.iter().filter(|policy| !policy.is_partial);
-    let pods = isolating.map(|policy| intersect(&own.selector, &policy.pods)).min_by_key(count_conditions)?;
+    let pods = own.narrow_to_isolated(&side.policies)?;
     let own_name = own.describe(pod);
     let block = |ip: IpAddr| NetworkPeer::Block { cidr: ip.into(), except: Vec::new() };
     let (peers, peer_name, stem) = match connection.subject_and_peer(direction).1 {
@@ -149,8 +169,8 @@ pub(super) fn admit(index: &Index, connection: &WireConnection, side: &SideCheck
             let found = WorkloadSelector::find(index, other)?;
             (vec![found.to_peer(other, namespace)], found.describe(other), other.workload.name.to_string())
         }
-        WireEnd::Outside(ip) => (vec![block(*ip)], ip.to_string(), ip.to_string()),
-        // No rule for such a peer works with every network plugin.
+        WireEnd::Outside(ip) if !is_stand_in(*ip) => (vec![block(*ip)], ip.to_string(), ip.to_string()),
+        // The peer's address is unknown, or no rule for it works with every network plugin.
         _ => return None,
     };
     let (port, own_stem) = (connection.port, &pod.workload.name);
@@ -231,6 +251,12 @@ impl WorkloadSelector {
             }
         }
         Some(Self { selector, selects_others })
+    }
+
+    /// Returns the shortest selector for those of these pods that one of the policies isolates.
+    pub(super) fn narrow_to_isolated(&self, policies: &[&NetworkPolicy]) -> Option<LabelSelector> {
+        let isolating = policies.iter().filter(|policy| !policy.is_partial);
+        isolating.map(|policy| intersect(&self.selector, &policy.pods)).min_by_key(count_conditions)
     }
 
     /// Returns the peer for the workload of `pod`, in a policy of `namespace`.

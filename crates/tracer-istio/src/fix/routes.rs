@@ -4,6 +4,7 @@
 use super::context::{FixContext, PROPOSAL_TIME, is_wrong_protocol};
 use super::obstacles::needs_http;
 use super::{Proposal, ProposedObject, Weakening};
+use crate::assumed::is_stand_in;
 use crate::mesh::facts::{
     ExportTo, Fact, IstioPort, Kind, Service, ServiceEntry, ServiceEntryLocation, ServiceEntryResolution, ServicePort,
     Sidecar, Transport,
@@ -191,7 +192,7 @@ fn add_to_sidecar_egress(scope: &ProxyScope<'_>, service: &Arc<RegistryService>)
 /// Declares an external address in a ServiceEntry that only the client's namespace can see. `REGISTRY_ONLY` blocks
 /// addresses that no ServiceEntry declares.
 pub(super) fn declare_in_service_entry(context: &FixContext<'_>) -> Option<Proposal> {
-    let to = context.call.to;
+    let to = Some(context.call.to).filter(|to| !is_stand_in(to.ip))?;
     let AddressOwner::External = context.index.address_owner(to.ip, context.as_of) else { return None };
     let namespace = &context.client_scope()?.proxy.key.namespace;
     let port = to.port.to_string();

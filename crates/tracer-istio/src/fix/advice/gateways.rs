@@ -28,6 +28,7 @@ pub(super) fn describe_at_gateway(
     }
     let texts = match (outcome.reason, cause) {
         (Reason::NoHealthyUpstream, None) => routes::describe_missing_endpoints(context),
+        (Reason::GrpcOverHttp1, _) => routes::describe_grpc_port(context),
         (Reason::AuthorizationDenied, _) | (Reason::AmbientPolicyDenied, None) => {
             denials::describe_denial(context, knows_request)
         }

@@ -2,10 +2,11 @@
 
 use super::routes::describe_http_services;
 use super::{CaseTexts, describe_workload};
+use crate::fix::MergedScrape;
 use crate::fix::context::FixContext;
 use crate::fix::obstacles::{Obstacle, find_plaintext_obstacle, find_route_obstacle};
 use crate::fix::phrases::describe_ports;
-use crate::fix::scrapes::{MERGED_METRICS_PATH, MERGED_METRICS_PORT, can_merge_metrics};
+use crate::fix::scrapes::can_merge_metrics;
 use crate::fix::side_effects::name_opaque_losses;
 use crate::mesh::capture::{CaptureBypass, check_outbound};
 use crate::mesh::enrolment::awaits_capture;
@@ -88,16 +89,16 @@ pub(super) fn describe_rejection(context: &FixContext<'_>) -> Option<CaseTexts> 
         |way| format!("{way}, so that the call can use mutual TLS."),
     );
     let can_mesh = context.source.is_some_and(|pod| !pod.host_network);
-    let metrics = can_merge_metrics(context, &port).then(|| describe_merged_metrics(&port));
+    let metrics = can_merge_metrics(context, &port).then(|| describe_merged_metrics(context, &port));
     // A sidecar's way to mutual TLS is a port that is declared as TCP, which may end more than the patch does.
     let ends_checks = context.outcome.path.captured && !context.sends_http() && !name_opaque_losses(context).is_empty();
     let safer = metrics.or_else(|| (can_mesh && !ends_checks).then(|| mtls.clone()));
     let obstacle = if context.outcome.path.captured { find_route_obstacle(context) } else { None };
     let remedy = match obstacle.or_else(|| find_plaintext_obstacle(context)) {
         Some(Obstacle::Undeclared) if obstacle.is_none() => {
-            format!("{} {mtls}", describe_obstacle(&port, Obstacle::Undeclared))
+            format!("{} {mtls}", describe_obstacle(context, &port, Obstacle::Undeclared))
         }
-        Some(obstacle) => describe_obstacle(&port, obstacle),
+        Some(obstacle) => describe_obstacle(context, &port, obstacle),
         // ztunnel gives one reason for a PeerAuthentication and an AuthorizationPolicy.
         None if context.outcome.reason == Reason::AmbientPolicyDenied || can_mesh => mtls,
         None => {
@@ -128,7 +129,7 @@ pub(super) fn describe_uncaptured(context: &FixContext<'_>) -> Option<CaseTexts>
         _ if !context.outcome.path.reaches_proxy() => {
             "Nothing: no proxy captures this port, so it accepts plaintext in every mode.".to_owned()
         }
-        _ if can_merge_metrics(context, &port) => describe_merged_metrics(&port),
+        _ if can_merge_metrics(context, &port) => describe_merged_metrics(context, &port),
         Some(way) => format!("{way} before you set the destination to STRICT."),
         None => format!(
             "The client cannot join the mesh, so keep port {} PERMISSIVE if you set the destination to STRICT.",
@@ -139,7 +140,7 @@ pub(super) fn describe_uncaptured(context: &FixContext<'_>) -> Option<CaseTexts>
 }
 
 /// Returns the remedy for a port that gets no patch.
-pub(super) fn describe_obstacle(port: &PodPort<'_>, obstacle: Obstacle) -> String {
+pub(super) fn describe_obstacle(context: &FixContext<'_>, port: &PodPort<'_>, obstacle: Obstacle) -> String {
     let PodPort { pod, number, .. } = port;
     let server = describe_workload(pod);
     match obstacle {
@@ -149,7 +150,7 @@ pub(super) fn describe_obstacle(port: &PodPort<'_>, obstacle: Obstacle) -> Strin
         Obstacle::MergedMetrics => {
             format!(
                 "{} No patch opens port {number}, because it may serve more than metrics.",
-                describe_merged_metrics(port)
+                describe_merged_metrics(context, port)
             )
         }
         Obstacle::HttpRoutes => format!(
@@ -186,11 +187,6 @@ pub(super) fn describe_obstacle(port: &PodPort<'_>, obstacle: Obstacle) -> Strin
     }
 }
 
-fn describe_merged_metrics(port: &PodPort<'_>) -> String {
-    format!(
-        "Scrape `{MERGED_METRICS_PATH}` on port {MERGED_METRICS_PORT}, which needs no mutual TLS. The sidecar merges the \
-         application's metrics into it if the pod template has the annotations `prometheus.io/scrape: \"true\"` and \
-         `prometheus.io/port: \"{}\"`.",
-        port.number
-    )
+fn describe_merged_metrics(context: &FixContext<'_>, port: &PodPort<'_>) -> String {
+    MergedScrape { pod: port.pod, port: port.number, as_of: context.as_of }.describe(context.index, context.call)
 }

@@ -4,12 +4,12 @@ use super::plaintext::describe_obstacle;
 use super::{CaseTexts, describe_consequence, describe_workload};
 use crate::fix::context::FixContext;
 use crate::fix::obstacles::find_route_obstacle;
-use crate::fix::phrases::join_with_and;
+use crate::fix::phrases::{join_with_and, name_some};
 use crate::fix::routes::{find_hidden_services, service_at_called_address};
 use crate::mesh::facts::Enrolment;
 use crate::mesh::protocol::Protocol;
 use crate::mesh::proxy_scope::{ProxyScope, is_discovered};
-use crate::mesh::registry::RegistryService;
+use crate::mesh::registry::{RegistryPort, RegistryService};
 use crate::mesh::xds::inbound::{DeclaringObject, find_inbound_port};
 use crate::net::{Name, OUTBOUND_PORT};
 use crate::verdict::{Cause, Reason, reason_text};
@@ -113,7 +113,7 @@ pub(super) fn describe_missing_route(context: &FixContext<'_>, cause: Cause) -> 
         _ => "Add the port to a headless Service that selects the pod",
     };
     let remedy = if let Some(obstacle) = find_route_obstacle(context) {
-        Some(describe_obstacle(&port, obstacle))
+        Some(describe_obstacle(context, &port, obstacle))
     } else if !is_discovered(context.index, scope.mesh, &pod.key.namespace) {
         Some(format!(
             "{} Then declare the port in a headless Service that selects the pod.",
@@ -194,7 +194,7 @@ pub(super) fn describe_source_stall(context: &FixContext<'_>) -> Option<CaseText
             _ if service_at_called_address(context).is_some() => {
                 format!("Declare port {number} of the called Service as TCP.")
             }
-            (Some(port), Some(obstacle)) => describe_obstacle(&port, obstacle),
+            (Some(port), Some(obstacle)) => describe_obstacle(context, &port, obstacle),
             _ if context.called_pod.is_some() => {
                 format!("Declare the port as `tcp-{number}` in a headless Service that selects the pod.")
             }
@@ -249,12 +249,15 @@ pub(super) fn describe_blackhole(context: &FixContext<'_>) -> CaseTexts {
 
 /// Names the reason why the called Service has no ready endpoint for the port.
 pub(super) fn describe_missing_endpoints(context: &FixContext<'_>) -> Option<CaseTexts> {
-    let cluster = context.outcome.routing.cluster.as_ref().filter(|cluster| cluster.subset.is_none())?;
-    let service = service_at_called_address(context).filter(|service| service.hostname == cluster.host)?;
-    let service = Some(service).filter(|service| service.entry.is_none() && !service.selector.is_empty())?;
-    let (name, port) = (service.display_name(), service.port(cluster.port)?);
-    let mut pods: Vec<_> = context.index.pods_in(&service.key.namespace).collect();
-    pods.retain(|pod| !pod.gone && service.selector.selects(&pod.labels));
+    let (service, port) = find_routed_port(context).filter(|(service, _)| !service.selector.is_empty())?;
+    let name = service.display_name();
+    let mut pods = context.index.pods_matching(&service.key.namespace, &service.selector);
+    pods.retain(|pod| !pod.gone);
+    pods.sort_by_key(|pod| &pod.key);
+    let endpoints = context.index.endpoints(service, port, context.as_of);
+    if endpoints.iter().any(|endpoint| endpoint.ready) {
+        return None;
+    }
     let lacks_port =
         |target: &&Name| pods.iter().all(|pod| pod.template.named_ports.iter().all(|own| own.name != **target));
     let (explanation, remedy) = if pods.is_empty() {
@@ -275,6 +278,18 @@ pub(super) fn describe_missing_endpoints(context: &FixContext<'_>) -> Option<Cas
                 "Set that `targetPort` to the name or number of a container port, or name the container's port `{target}`."
             ),
         )
+    } else if !endpoints.is_empty() || pods.iter().all(|pod| !pod.ready || pod.is_terminating()) {
+        let names: Vec<String> = pods.iter().map(|pod| pod.key.name.to_string()).collect();
+        let (noun, verb) = if pods.len() == 1 { ("only pod", "is") } else { ("pods", "are") };
+        let state = if pods.iter().all(|pod| pod.is_terminating()) { "terminating" } else { "not ready" };
+        (
+            format!(
+                "{name} has port {}, but its {noun} {} {verb} {state}, so the proxy has no endpoint.",
+                port.number,
+                name_some(&names)
+            ),
+            format!("Check the events, the containers and the readiness probe of pod {}.", pods[0].key),
+        )
     } else {
         return None;
     };
@@ -294,4 +309,37 @@ pub(super) fn describe_old_address(context: &FixContext<'_>) -> Option<CaseTexts
         remedy: Some(reason_text(Reason::StalePodIp, None).remedy.to_owned()),
         ..CaseTexts::default()
     })
+}
+
+/// Names the field by which a Service fails to declare its port as gRPC.
+pub(super) fn describe_grpc_port(context: &FixContext<'_>) -> Option<CaseTexts> {
+    let (service, port) = find_routed_port(context)?;
+    let (meaning, proxy) = match port.protocol {
+        Protocol::Http | Protocol::HttpProxy => ("HTTP/1.1", "a proxy"),
+        // A sidecar keeps the client's version on the other ports, so another object is at fault.
+        _ if port.protocol == Protocol::Http2 || !context.has_gateway() => return None,
+        Protocol::Auto => ("no protocol", "the gateway"),
+        _ => ("neither gRPC nor HTTP/2", "the gateway"),
+    };
+    let field = match &port.app_protocol {
+        Some(protocol) => format!("has `appProtocol: {protocol}`"),
+        None if port.name.is_empty() => "has no name".to_owned(),
+        None => format!("is named `{}`", port.name),
+    };
+    let explanation = format!(
+        "Port {} of {} {field}, which declares {meaning}. So {proxy} forwards the gRPC call as HTTP/1.1, but a gRPC \
+         server needs HTTP/2.",
+        port.number,
+        service.display_name()
+    );
+    Some(CaseTexts { explanation: Some(explanation), ..CaseTexts::default() })
+}
+
+/// Returns the port of the Kubernetes Service that the routes have chosen. ztunnel has no routes, and takes the called one.
+fn find_routed_port<'a>(context: &FixContext<'a>) -> Option<(&'a RegistryService, &'a RegistryPort)> {
+    let (service, number) = match &context.outcome.routing.cluster {
+        Some(cluster) => (context.index.services_named(&cluster.host).first()?, cluster.port),
+        None => (service_at_called_address(context)?, context.call.to.port),
+    };
+    service.port(number).filter(|_| service.entry.is_none()).map(|port| (&**service, port))
 }
