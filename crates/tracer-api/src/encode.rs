@@ -3,8 +3,7 @@
 //! Every record of the engine is destructured with all its fields. So a new field breaks the build until this module
 //! handles it.
 
-mod codes;
-
+use crate::codes::{OwnerKind, PublicCode};
 use crate::record::{
     Candidate, Client, DroppedPackets, Evidence, FailedServer, Failure, GatewayVisit, Leg, Record, RepeatedFlows,
     RevisedVerdict, Server, Symptom,
@@ -34,12 +33,6 @@ pub struct Origin {
     pub node: Name,
     /// The time at which the daemon started. Each record's id contains it, so that ids stay unique after a restart.
     pub started: Timestamp,
-}
-
-/// The text that stands for a value in the public JSON, such as `timed-out`. This trait is for engine types that have
-/// no `code` method of their own. Each `match` is exhaustive, so a new value without a code breaks the build.
-pub trait PublicCode {
-    fn code(self) -> &'static str;
 }
 
 impl Origin {
@@ -253,17 +246,17 @@ impl From<&engine::Party> for Server {
             Attribution::Service(own) => Self {
                 namespace: Some(own.namespace.clone()),
                 service: service_name(Some(service.as_ref().unwrap_or(own))),
-                ..server_without_pod(*ip, *port, "service", DataplaneMode::Unknown)
+                ..server_without_pod(*ip, *port, OwnerKind::Service.code(), DataplaneMode::Unknown)
             },
             Attribution::Node(name) => Self {
                 workload: Some(name.clone()),
                 workload_kind: Some("Node".into()),
                 service: service_name(service.as_ref()),
-                ..server_without_pod(*ip, *port, "node", DataplaneMode::None)
+                ..server_without_pod(*ip, *port, OwnerKind::Node.code(), DataplaneMode::None)
             },
             Attribution::External => Self {
                 service: service_name(service.as_ref()),
-                ..server_without_pod(*ip, *port, "external", DataplaneMode::None)
+                ..server_without_pod(*ip, *port, OwnerKind::External.code(), DataplaneMode::None)
             },
             Attribution::Unknown(why) => Self {
                 service: service_name(service.as_ref()),

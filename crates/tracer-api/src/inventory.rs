@@ -6,7 +6,7 @@
 
 use crate::line::json_line;
 use crate::record::Client;
-use crate::{Code, JsonLine, PublicCode, Record, SentPayload, Server, VERSION};
+use crate::{Code, JsonLine, OwnerKind, PublicCode, Record, SentPayload, Server, VERSION};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -239,12 +239,14 @@ fn peer(
             workload: Workload { kind: kind.cloned().unwrap_or_default(), name: name.clone() },
             mesh: parse_mesh(mesh),
         },
-        (Some("service"), ..) => match service.and_then(|service| service.split_once('/')) {
-            Some((namespace, name)) => Peer::Service(ObjectKey { namespace: namespace.into(), name: name.into() }),
-            None => Peer::Address(ip),
-        },
-        (Some("node"), _, Some(name)) => Peer::Node(name.clone()),
-        (Some("external"), ..) => Peer::Outside,
+        (Some(owner), ..) if owner == OwnerKind::Service.code() => {
+            match service.and_then(|service| service.split_once('/')) {
+                Some((namespace, name)) => Peer::Service(ObjectKey { namespace: namespace.into(), name: name.into() }),
+                None => Peer::Address(ip),
+            }
+        }
+        (Some(owner), _, Some(name)) if owner == OwnerKind::Node.code() => Peer::Node(name.clone()),
+        (Some(owner), ..) if owner == OwnerKind::External.code() => Peer::Outside,
         _ => Peer::Address(ip),
     }
 }

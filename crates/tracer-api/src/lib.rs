@@ -6,6 +6,7 @@
 
 mod coverage;
 mod line;
+mod codes;
 mod lookup;
 mod network_policy;
 mod proxy_log;
@@ -30,8 +31,9 @@ pub use analyze::{
 };
 pub use batch::{BatchError, BatchQuestion, InvalidQuestion};
 pub use cause::{FailureTimeline, HopLink, PathHop, RootCause, Witness, WitnessNote};
+pub use codes::{OwnerKind, PublicCode};
 pub use coverage::{AllClear, Conclusion, Coverage, Gap, GuardStatus, Limitation};
-pub use encode::{Origin, PublicCode, hash_handshake};
+pub use encode::{Origin, hash_handshake};
 pub use explain::{
     CallDestination, CallSource, CandidatePath, ExplainAnswer, GatewayHop, Hop, HopAddress, LikelyCase, ProxyReply,
 };
@@ -69,4 +71,6 @@ pub const VERSION: &str = "v1";
 
 /// A code of `docs/reasons.md` such as `refused`, or another value from a fixed list, such as the value `source` of the
 /// field `reporter`. A newer daemon may send codes that this version does not know.
+///
+/// Compare it with the code of a variant, as in `Class::Rejected.code()`, so that a misspelt code does not compile.
 pub type Code = Cow<'static, str>;

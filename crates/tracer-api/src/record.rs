@@ -4,12 +4,13 @@ pub(crate) mod fold;
 pub(crate) mod shed;
 
 use crate::line::json_line;
-use crate::{Code, Fix, JsonLine, ShedNotice, Step, VERSION};
+use crate::{Code, Fix, JsonLine, PublicCode, ShedNotice, Step, VERSION};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
+use tracer_engine::record::{EvidenceKind, FlowOutcome, VerdictScope};
 use tracer_istio::net::Name;
-use tracer_istio::verdict::Reason;
+use tracer_istio::verdict::{Class, Reason};
 use tracer_text::read_json;
 
 /// A parsed line of the journal or of the live stream.
@@ -440,29 +441,30 @@ impl Record {
 
     /// Returns whether the record stands for failed requests of a flow, and not for the flow itself.
     pub fn is_failure(&self) -> bool {
-        self.scope == "failure"
+        self.scope == VerdictScope::Failure.code()
     }
 
     /// Returns whether the record stands for neither a flow nor a failure, but for the state of a pod's DNS look-ups.
     pub fn is_lookup_notice(&self) -> bool {
-        self.scope == "lookup"
+        self.scope == VerdictScope::Lookup.code()
     }
 
     /// Returns whether the daemon's cgroup mount lacked pods of its node when it wrote this record.
     pub fn is_blind(&self) -> bool {
-        self.evidence.iter().any(|line| line.kind == "blind")
+        self.evidence.iter().any(|line| line.kind == EvidenceKind::Blind.code())
     }
 
     /// Returns whether the flow or the request failed, or may have failed. A flow whose candidates all work has not.
     pub fn has_problem(&self) -> bool {
         // A pool or a check of the port opens connections and never uses them.
         let is_trouble = |class: &str, reason: Option<&str>| {
-            matches!(class, "rejected" | "undetermined") && reason != Some(Reason::NoPayload.code())
+            matches!(Class::from_code(class), Some(Class::Rejected | Class::Undetermined))
+                && reason != Some(Reason::NoPayload.code())
         };
         // A single candidate means that the owner of an address is unknown, so further outcomes are possible.
         let is_only_route_open = self.reason.is_none()
             && self.failure.is_none()
-            && self.outcome != "still-connecting"
+            && self.outcome != FlowOutcome::StillConnecting.code()
             && self.candidates.len() > 1
             && !self.candidates.iter().any(|candidate| is_trouble(&candidate.class, Some(&candidate.reason)));
         (is_trouble(&self.class, self.reason.as_deref()) && !is_only_route_open && self.gap().is_none())

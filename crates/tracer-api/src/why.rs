@@ -3,12 +3,13 @@
 
 use crate::line::json_line;
 use crate::{
-    Candidate, Code, FailureTimeline, Fix, FixLimits, Gap, GatewayVisit, JsonLine, Limitation, RootCause, Witness,
-    WitnessNote,
+    Candidate, Code, FailureTimeline, Fix, FixLimits, Gap, GatewayVisit, JsonLine, Limitation, PublicCode, RootCause,
+    Witness, WitnessNote,
 };
 use jiff::Timestamp;
 use serde::Serialize;
 use std::collections::BTreeSet;
+use tracer_engine::record::VerdictScope;
 use tracer_istio::net::Name;
 
 /// The problems of one pod, workload or Service in a time range.
@@ -257,6 +258,9 @@ impl ObserveConclusion {
 }
 
 impl Problem {
+    /// The `scope` of a fault that a proxy reports about itself.
+    pub const PROXY_SCOPE: &str = "proxy";
+
     /// Returns whether the calls were seen to work again.
     pub fn is_over(&self) -> bool {
         self.works_since.is_some()
@@ -267,11 +271,11 @@ impl Problem {
     }
 
     pub fn counts_requests(&self) -> bool {
-        self.scope == "failure"
+        self.scope == VerdictScope::Failure.code()
     }
 
     pub fn is_proxy_fault(&self) -> bool {
-        self.scope == "proxy"
+        self.scope == Self::PROXY_SCOPE
     }
 
     /// Returns whether no failure was seen, but a simulation shows that a call would fail.

@@ -14,8 +14,8 @@ use std::mem;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
-use tracer_api::{Candidate, Client, GatewayVisit, Record, SentPayload, Server};
-use tracer_engine::record::FlowRecord;
+use tracer_api::{Candidate, Client, GatewayVisit, PublicCode, Record, SentPayload, Server};
+use tracer_engine::record::{EvidenceKind, FlowOutcome, FlowRecord};
 use tracer_istio::net::Ktime;
 
 /// The maximum number of folds, for all pods together.
@@ -218,7 +218,7 @@ impl RecordFolder {
             (namespace, workload, host, other_hosts, status, unreadable, backends).hash(to);
         }
         for line in evidence.iter().filter(|line| CAVEATS.contains(&&*line.kind)) {
-            (&line.kind, (line.kind == "assumed").then_some(&line.says)).hash(to);
+            (&line.kind, (line.kind == EvidenceKind::Assumed.code()).then_some(&line.says)).hash(to);
         }
         // These two legs show a reader whether the server runs on another node.
         let legs = ["upstream", "inbound"].map(|kind| record.legs.iter().any(|leg| leg.kind == kind));
@@ -233,7 +233,7 @@ fn is_healthy(record: &Record) -> bool {
     let is_single_flow = repeated.is_none() && failure.is_none() && lookup.is_none() && revises.is_none();
     is_single_flow
         && *syn_retransmits == 0
-        && outcome != "still-connecting"
+        && outcome != FlowOutcome::StillConnecting.code()
         && drops.is_empty()
-        && evidence.iter().all(|line| line.kind != "no-success")
+        && evidence.iter().all(|line| line.kind != EvidenceKind::NoSuccess.code())
 }

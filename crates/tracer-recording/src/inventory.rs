@@ -17,7 +17,7 @@ use std::hash::{Hash, Hasher};
 use std::net::{IpAddr, Ipv6Addr};
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tracer_api::{PublicCode, Record};
+use tracer_api::{OwnerKind, PublicCode, Record};
 use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, Reporter, Traffic, VerdictScope};
 use tracer_istio::impact::{DistinctConnection, Peer, SentBytes};
 use tracer_istio::mesh::facts::{ObjectKey, Pod};
@@ -183,7 +183,8 @@ impl Inventory {
         let reason = record.reason.as_deref().and_then(Reason::from_code);
         let is_connecting = record.outcome == FlowOutcome::StillConnecting.code();
         let is_relevant = is_decided_by_istio(reason) && record.traffic != Traffic::ControlPlane.code();
-        let is_unowned = record.client.pod.is_none() && record.client.pod_unknown.as_deref() != Some("node");
+        let is_unowned =
+            record.client.pod.is_none() && record.client.pod_unknown.as_deref() != Some(OwnerKind::Node.code());
         let is_probe =
             is_unowned && record.reporter == Reporter::Source.code() && AGENT_PORTS.contains(&record.server.port);
         if !is_relevant || is_probe || record.client.unconfirmed || is_connecting || record.is_failure() {

@@ -17,7 +17,7 @@ use tracer_istio::mesh::registry::RegistryService;
 use tracer_istio::net::{Ktime, Name};
 use tracer_istio::timeline::ChangeLog;
 use tracer_istio::verdict::{Class, Reason, ReasonTrait};
-use tracer_istio::walk::outcome::{Call, Circumstances};
+use tracer_istio::walk::outcome::{Call, Circumstances, Component};
 use tracer_istio::walk::walk;
 use tracer_system::clock::Epoch;
 
@@ -185,7 +185,7 @@ fn judge_route(
         restarts,
         ..
     } = answer;
-    route.gateway.path = steps.into_iter().skip_while(|step| step.at != "gateway").collect();
+    route.gateway.path = steps.into_iter().skip_while(|step| step.at != Component::Gateway.code()).collect();
     let at_gateway =
         gateways.into_iter().last().filter(|last| last.hop.is_none() && reason != Reason::NoHealthyUpstream);
     route.gateway.ended_by =

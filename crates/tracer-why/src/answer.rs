@@ -15,8 +15,10 @@ use crate::source::WhySource;
 use jiff::{SignedDuration, Timestamp};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
-use tracer_api::{Conclusion, Coverage, FixReport, PodPlaces, Problem, ProblemState, SurveyQuery, VERSION, WhyAnswer};
-use tracer_engine::record::INEXACT_COUNT;
+use tracer_api::{
+    Conclusion, Coverage, FixReport, PodPlaces, Problem, ProblemState, PublicCode, SurveyQuery, VERSION, WhyAnswer,
+};
+use tracer_engine::record::{INEXACT_COUNT, Traffic};
 use tracer_istio::verdict::{Cause, Class};
 
 /// The default length of the time range for `why` and `observe --store`.
@@ -131,7 +133,7 @@ async fn answer_about<S: WhySource>(
     // Dropped probes take the pod's traffic away, or restart it.
     let is_shown = |problem: &Problem| {
         let mut causes = [&problem.cause].into_iter().chain(problem.candidates.iter().map(|own| &own.cause)).flatten();
-        all || problem.traffic == "app" || causes.any(|cause| cause == Cause::ProbeAddress.code())
+        all || problem.traffic == Traffic::App.code() || causes.any(|cause| cause == Cause::ProbeAddress.code())
     };
     let watch = gaps::watch_clients(&result, &subject, source, question, now);
     let found = result.flows.find_problems(&watch, &options.guard, |standing| options.is_listed(standing));
@@ -180,7 +182,7 @@ async fn answer_about<S: WhySource>(
         answer.earlier =
             wider.flows.find_problems(&watch, &options.guard, |standing| options.is_listed(standing)).problems;
         answer.earlier.retain(|problem| {
-            is_shown(problem) && problem.class == "rejected" && problem.last < since && !problem.is_over()
+            is_shown(problem) && problem.class == Class::Rejected.code() && problem.last < since && !problem.is_over()
         });
         add_fixes(searched, &mut answer.earlier).await?;
         answer.earlier.retain(state::may_remain);

@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use tracer_api::{Code, Failure, Problem, WhyAnswer};
+use tracer_istio::verdict::Class;
 
 /// Returns an age such as `42s`, `5m07s` or `3h20m`.
 pub fn format_age(seconds: u64) -> String {
@@ -62,7 +63,7 @@ pub fn describe_verdict(problem: &Problem) -> String {
     }
     // One candidate alone would look like a reason.
     if let (None, [only]) = (reason, &candidates[..])
-        && problem.class == "rejected"
+        && problem.class == Class::Rejected.code()
     {
         let cause = only.cause.as_ref().map(|cause| format!(" ({cause})")).unwrap_or_default();
         return format!("possibly {}{cause}", only.reason);

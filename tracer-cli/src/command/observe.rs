@@ -13,8 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io::{self, Write};
 use tracer_api::{
-    Backlog, Code, Coverage, Gap, GuardStatus, Line, Loss, ObserveConclusion, ObserveRequest, Record, VERSION,
+    Backlog, Code, Coverage, Gap, GuardStatus, Line, Loss, ObserveConclusion, ObserveRequest, PublicCode, Record,
+    VERSION,
 };
+use tracer_engine::record::{Reporter, Traffic};
 use tracer_istio::gap::GapKind;
 use tracer_istio::verdict::Class;
 use tracer_program::exit::CommandError;
@@ -196,13 +198,13 @@ impl<'o> Observer<'o> {
         self.unmet.get_or_insert_with(|| self.subject.clone()).remove_met(&record);
         self.doubts.settle_calls(&record);
         self.doubts.has_hidden_problem |=
-            record.reporter == "source" && record.has_problem() && !self.options.filters.accept(&record);
+            record.reporter == Reporter::Source.code() && record.has_problem() && !self.options.filters.accept(&record);
         self.has_flow_losses |= record.events_lost > 0;
         self.unreadable.add(record.gateway.as_deref());
         if self.gaps.add(&record) && !self.options.all || !self.options.filters.accept(&record) {
             return;
         }
-        if !self.options.all && record.traffic != "app" {
+        if !self.options.all && record.traffic != Traffic::App.code() {
             self.counts.hidden = self.counts.hidden.saturating_add(record.flow_count());
             return;
         }
@@ -327,7 +329,7 @@ impl<'o> Observer<'o> {
 impl ShownCounts {
     fn add(&mut self, record: &Record) {
         self.shown += 1;
-        let side = usize::from(record.reporter != "source");
+        let side = usize::from(record.reporter != Reporter::Source.code());
         let count = if record.is_failure() { &mut self.requests[side] } else { &mut self.flows };
         *count = count.saturating_add(record.flow_count());
     }

@@ -8,15 +8,17 @@ pub(super) use tracer_why::phrases::{count, describe_reason, describe_response, 
 use anstyle::{AnsiColor, Style};
 use std::fmt::{self, Write};
 use tracer_api::{Code, Failure, PatchedVerdict};
+use tracer_istio::verdict::Class;
+use tracer_istio::walk::outcome::Component;
 
 pub(super) const DIM: Style = Style::new().dimmed();
 pub(super) const BOLD: Style = Style::new().bold();
 
 pub(super) fn class_style(class: &str) -> Style {
-    match class {
-        "rejected" => AnsiColor::Red.on_default().bold(),
-        "undetermined" => AnsiColor::Magenta.on_default(),
-        "unmeshed" => AnsiColor::Yellow.on_default(),
+    match Class::from_code(class) {
+        Some(Class::Rejected) => AnsiColor::Red.on_default().bold(),
+        Some(Class::Undetermined) => AnsiColor::Magenta.on_default(),
+        Some(Class::Unmeshed) => AnsiColor::Yellow.on_default(),
         _ => AnsiColor::Cyan.on_default(),
     }
 }
@@ -28,12 +30,12 @@ pub(super) fn paint(text: &str, style: Style) -> String {
 /// Returns where a rejected or undetermined flow ended, such as `, ends in the network`. Returns an empty string if the
 /// flow has another class or the place is unknown.
 pub(super) fn describe_end(class: &str, ended_at: Option<&Code>) -> String {
-    let place = ended_at.filter(|_| matches!(class, "rejected" | "undetermined"));
+    let place = ended_at.filter(|_| matches!(Class::from_code(class), Some(Class::Rejected | Class::Undetermined)));
     match place.map(|place| &**place) {
         None => String::new(),
-        Some("source-proxy") => ", ends at the source's proxy".to_owned(),
-        Some("network") => ", ends in the network".to_owned(),
-        Some("destination-proxy") => ", ends at the destination's proxy".to_owned(),
+        Some(place) if place == Component::SourceProxy.code() => ", ends at the source's proxy".to_owned(),
+        Some(place) if place == Component::Network.code() => ", ends in the network".to_owned(),
+        Some(place) if place == Component::DestinationProxy.code() => ", ends at the destination's proxy".to_owned(),
         Some(other) => format!(", ends at the {other}"),
     }
 }

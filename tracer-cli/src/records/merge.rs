@@ -5,7 +5,9 @@
 
 use jiff::Timestamp;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
-use tracer_api::Record;
+use tracer_api::{PublicCode, Record};
+use tracer_engine::record::Reporter;
+use tracer_istio::verdict::Class;
 use tracer_recording::lines::SeenLines;
 use tracer_why::records::{RecordEndpoint, ReportTraits, SourceLine, shared_handshake};
 
@@ -42,7 +44,7 @@ impl ReportMerger {
     pub(super) fn add(&mut self, line: SourceLine) {
         self.arrival_count += 1;
         let key = (sort_time(&line), self.arrival_count);
-        let of_source = line.record().filter(|record| record.reporter == "source" && !self.keeps_both);
+        let of_source = line.record().filter(|record| record.reporter == Reporter::Source.code() && !self.keeps_both);
         for handshake in of_source.into_iter().flat_map(Record::folded_flows).filter_map(|flow| flow.handshake) {
             self.folded.insert(handshake.as_bytes());
         }
@@ -67,7 +69,7 @@ impl ReportMerger {
     /// Describes the rejected flows among the waiting lines, for the progress message of `--all-nodes`.
     pub(super) fn describe_rejected(&self, is_wanted: impl Fn(&Record) -> bool) -> String {
         let records = self.waiting.values().filter_map(SourceLine::record);
-        let mut rejected = records.filter(|record| record.class == "rejected" && is_wanted(record));
+        let mut rejected = records.filter(|record| record.class == Class::Rejected.code() && is_wanted(record));
         let Some(record) = rejected.next() else { return String::new() };
         let [client, server] = RecordEndpoint::both(record).map(|endpoint| endpoint.short_name());
         let others = match rejected.count() {
@@ -116,11 +118,13 @@ impl ReportMerger {
 
     /// Returns the line without the healthy flows that the client's node reports too, if one of the reports is folded.
     fn remove_folded_copies(&self, mut line: SourceLine) -> Option<SourceLine> {
-        let Some(record) = line.record().filter(|record| record.reporter != "source" && !self.keeps_both) else {
+        let Some(record) =
+            line.record().filter(|record| record.reporter != Reporter::Source.code() && !self.keeps_both)
+        else {
             return Some(line);
         };
         let is_folded = |handshake: &str| self.folded.contains(handshake.as_bytes());
-        if record.class != "rejected" && shared_handshake(record).is_some_and(is_folded) {
+        if record.class != Class::Rejected.code() && shared_handshake(record).is_some_and(is_folded) {
             return None;
         }
         let is_known =

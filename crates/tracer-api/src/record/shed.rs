@@ -2,6 +2,7 @@
 
 #[cfg(doc)]
 use crate::Record;
+use crate::codes::{OwnerKind, PublicCode};
 use crate::line::json_line;
 use crate::{Code, Gap, JsonLine, Loss, Server, VERSION};
 use jiff::Timestamp;
@@ -130,7 +131,10 @@ impl Shedding {
 
     /// Returns whether the counts can be those of any pod.
     pub fn lacks_name(&self) -> bool {
-        self.namespace.is_none() && !matches!(self.pod_unknown.as_deref(), Some("node" | "external"))
+        self.namespace.is_none()
+            && ![OwnerKind::Node, OwnerKind::External]
+                .iter()
+                .any(|owner| self.pod_unknown.as_deref() == Some(owner.code()))
     }
 
     /// Returns `shop/web-0`, `node/n1` or the address.

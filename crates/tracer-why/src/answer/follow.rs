@@ -9,7 +9,8 @@ use crate::reports::gateways::MAX_NAMES;
 use crate::source::WhySource;
 use jiff::Timestamp;
 use std::collections::BTreeSet;
-use tracer_api::{PathSurvey, Problem, ProblemState, SurveyQuery};
+use tracer_api::{PathSurvey, Problem, ProblemState, PublicCode, SurveyQuery};
+use tracer_engine::record::Traffic;
 use tracer_istio::net::Name;
 
 /// The largest number of searches, each of which leads one hop further.
@@ -74,7 +75,8 @@ pub(super) async fn read_history(
 ) -> Vec<Problem> {
     let TimeRange { since, until } = question.range;
     let has_path = problems.iter().any(can_relay);
-    let failing = problems.iter().filter(|own| own.state == ProblemState::Failing && own.traffic == "app");
+    let failing =
+        problems.iter().filter(|own| own.state == ProblemState::Failing && own.traffic == Traffic::App.code());
     // The calls that worked before a pool ran dry can be older than the range.
     let open = failing.filter(|own| has_path || find_onset(&own.tracks).is_some_and(|onset| !onset.is_seen));
     let tracks = open.flat_map(|own| &own.tracks).filter(|track| track.watched_since <= since);

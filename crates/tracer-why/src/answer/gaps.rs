@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use tracer_api::{Coverage, Gap, Limitation, PodPlaces, ProblemState, WhyAnswer, Witness, WitnessNote};
 use tracer_istio::gap::GapKind;
 use tracer_istio::net::Name;
+use tracer_istio::verdict::Class;
 
 pub(super) fn find_coverage(
     result: &SearchResult,
@@ -35,7 +36,7 @@ pub(super) fn find_coverage(
         question.is_since_given |= !source.is_recording();
     }
     let mut seen = answer.troubles.iter().filter(|own| !own.is_only_predicted());
-    let is_failing = seen.any(|own| own.state == ProblemState::Failing && own.class == "rejected");
+    let is_failing = seen.any(|own| own.state == ProblemState::Failing && own.class == Class::Rejected.code());
     state.cover(source, &question, is_failing, &mut coverage);
     check_nodes(result, source, &mut coverage);
     for gap in result.unread_lookups.find_gaps(state, source, question.range) {
@@ -77,8 +78,10 @@ pub(super) fn watch_clients<'s>(
 
 /// Returns a gap if the guard would pass undetermined flows that may have a class for which it fails.
 pub(super) fn find_open_outcome(answer: &WhyAnswer, guard: &ClassGuard) -> Option<Gap> {
-    let mut open =
-        answer.troubles.iter().filter(|problem| problem.class == "undetermined" && !problem.is_proxy_fault());
+    let mut open = answer
+        .troubles
+        .iter()
+        .filter(|problem| problem.class == Class::Undetermined.code() && !problem.is_proxy_fault());
     let is_failed = answer.troubles.iter().any(|problem| guard.fails_on(&problem.class));
     open.find_map(|own| guard.find_open_outcome(own.reason.as_deref(), &own.candidates, own.symptom.is_some()))
         .filter(|_| !is_failed)

@@ -4,8 +4,10 @@ use super::ConcludedAnswer;
 use crate::phrases::count;
 use crate::reports::state::may_be_other_requests;
 use jiff::Timestamp;
-use tracer_api::{AllClear, Conclusion, Problem, WhyAnswer, Witness};
+use tracer_api::{AllClear, Conclusion, Problem, PublicCode, WhyAnswer, Witness};
+use tracer_engine::record::Traffic;
 use tracer_istio::gap::GapKind;
+use tracer_istio::verdict::Class;
 
 /// Returns a text such as `62 requests failed, and 2 of 9 flows rejected`.
 pub(super) fn summarize(concluded: &ConcludedAnswer, format: &dyn Fn(Timestamp) -> String) -> String {
@@ -72,14 +74,15 @@ fn count_flows(answer: &WhyAnswer, flows: u64, noun: &str) -> String {
 
 fn count_problems(answer: &WhyAnswer) -> String {
     let WhyAnswer { flows, application_flows, failed_requests, troubles, .. } = answer;
-    let has_other_traffic = troubles.iter().any(|problem| problem.traffic != "app");
+    let has_other_traffic = troubles.iter().any(|problem| problem.traffic != Traffic::App.code());
     let flows = count_flows(answer, if has_other_traffic { *flows } else { *application_flows }, "flow");
     let sum = |is_counted: &dyn Fn(&str) -> bool| {
         let problems = troubles.iter().filter(|problem| !problem.counts_requests() && is_counted(&problem.class));
         problems.map(|problem| problem.first_hop_count).fold(0, u64::saturating_add)
     };
-    let (rejected, undetermined) = (sum(&|class| class == "rejected"), sum(&|class| class == "undetermined"));
-    let with_symptom = sum(&|class| !matches!(class, "rejected" | "undetermined"));
+    let (rejected, undetermined) =
+        (sum(&|class| class == Class::Rejected.code()), sum(&|class| class == Class::Undetermined.code()));
+    let with_symptom = sum(&|class| !matches!(Class::from_code(class), Some(Class::Rejected | Class::Undetermined)));
     let symptoms = if with_symptom > 0 { format!(", {with_symptom} with a symptom") } else { String::new() };
     let requests = format!("{} failed", count(*failed_requests, "request"));
     let has_requests = *failed_requests > 0;

@@ -12,7 +12,8 @@ use crate::witness::{Hearing, Inquiry, add_testimony, hear_proxies};
 use futures_util::future::join;
 use jiff::Timestamp;
 use std::collections::BTreeSet;
-use tracer_api::{Gap, PathSurvey, ProblemState, SurveyQuery, WhyAnswer};
+use tracer_api::{Gap, PathSurvey, ProblemState, PublicCode, SurveyQuery, WhyAnswer};
+use tracer_engine::record::Traffic;
 use tracer_istio::net::Name;
 
 /// The largest number of daemons that are asked for the facts of a path, apart from those of its gateways.
@@ -58,7 +59,7 @@ pub(super) async fn complete(
         }
     }
     let asks_proxies = options.asks_proxies && source.has_cluster();
-    let has_failures = answer.troubles.iter().any(|problem| problem.traffic == "app");
+    let has_failures = answer.troubles.iter().any(|problem| problem.traffic == Traffic::App.code());
     let query =
         SurveyQuery { hosts, paths: Vec::new(), names: names.iter().take(SurveyQuery::MAX_NAMES).cloned().collect() };
     let gateways = seen.unreadable.names().clone();
@@ -130,10 +131,9 @@ pub(super) async fn complete(
 /// Returns the workloads and Services on the subject's path as `namespace/name`, the most important first.
 fn list_path(subject: &Subject, answer: &WhyAnswer) -> Vec<String> {
     let failing = |is_failing: bool| {
-        let own = answer
-            .troubles
-            .iter()
-            .filter(move |own| (own.state == ProblemState::Failing) == is_failing && own.traffic == "app");
+        let own = answer.troubles.iter().filter(move |own| {
+            (own.state == ProblemState::Failing) == is_failing && own.traffic == Traffic::App.code()
+        });
         own.flat_map(list_names)
     };
     let own = Some(answer.subject.clone()).filter(|name| name != ALL_PODS);

@@ -9,6 +9,7 @@ use crate::source::WhySource;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use tracer_api::{Record, SearchTexts, SurveyQuery};
+use tracer_istio::verdict::Class;
 
 /// The largest number of records in which similar names are searched.
 const MAX_SEARCHED_FOR_NAMES: usize = 20_000;
@@ -52,7 +53,7 @@ pub(super) async fn has_rejection(source: &impl WhySource, subject: &Subject, ra
     texts.0.push(vec![r#""rejected""#.to_owned()]);
     let mut is_found = false;
     let mut check = |record: &Record| {
-        is_found |= record.class == "rejected" && subject.is_in(&record.into());
+        is_found |= record.class == Class::Rejected.code() && subject.is_in(&record.into());
         if is_found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
     source.visit_records(texts, range, &mut check).await;

@@ -6,6 +6,7 @@ use jiff::SignedDuration;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use tracer_api::{PathChange, PathObject, Problem, RootCause, Witness, WitnessNote};
+use tracer_istio::impact::ObjectAction;
 use tracer_proxy::{ObjectChanges, WitnessErrorKind};
 
 /// The longest time from a change to the first failure.
@@ -32,7 +33,7 @@ pub(crate) async fn read_metadata(
 ) -> Option<WitnessNote> {
     changes.sort_by_key(|change| Reverse(change.time));
     let mut objects: Vec<PathObject> = Vec::new();
-    for change in changes.iter().filter(|change| change.action != "deleted") {
+    for change in changes.iter().filter(|change| change.action != ObjectAction::Deleted.code()) {
         if objects.len() < MAX_OBJECTS && !objects.contains(&change.object) {
             objects.push(change.object.clone());
         }
@@ -90,7 +91,8 @@ pub(crate) fn add_changes(causes: &mut [RootCause], problems: &[&Problem], chang
         let linked = cause.path.iter().filter(|hop| hop.link.is_none_or(tracer_api::HopLink::is_causal));
         let path = names_of(&mut linked.filter_map(|hop| hop.problem));
         let is_before = |change: &&PathChange| {
-            let is_start = change.action == "created" && WORKLOAD_KINDS.contains(&&*change.object.kind);
+            let is_start =
+                change.action == ObjectAction::Created.code() && WORKLOAD_KINDS.contains(&&*change.object.kind);
             (-MAX_LAG..=if is_start { MAX_START } else { max_lead }).contains(&began.duration_since(change.time))
         };
         let mut found: Vec<_> = changes.iter().filter(is_before).collect();

@@ -3,7 +3,8 @@
 use crate::reports::reconcile::MAX_DISTANCE;
 use crate::reports::state::{MIN_SILENCE, is_uncertain, reason_of};
 use jiff::{SignedDuration, Timestamp};
-use tracer_api::{FailureTrack, HopLink, Problem, ProblemState, SurveyedService, Witness};
+use tracer_api::{FailureTrack, HopLink, Problem, ProblemState, PublicCode, SurveyedService, Witness};
+use tracer_engine::record::Traffic;
 use tracer_istio::verdict::{Cause, Reason, Symptom};
 
 /// Two starts within this time are one. A verdict may take 12 seconds, and the clocks of nodes differ.
@@ -116,7 +117,7 @@ pub(super) fn is_fault_of_service(problem: &Problem, service: &SurveyedService) 
 pub(crate) fn can_be_cause(problem: &Problem) -> bool {
     let is_failure = !is_uncertain(problem) || problem.symptom.is_some();
     let is_delivered = [Symptom::WaypointBypassed, Symptom::ZtunnelBypassed].map(Symptom::code);
-    problem.traffic == "app"
+    problem.traffic == Traffic::App.code()
         && is_failure
         && !problem.is_hidden_by_retries()
         && problem.symptom.as_deref().is_none_or(|symptom| !is_delivered.contains(&symptom))

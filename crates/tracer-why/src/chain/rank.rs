@@ -7,7 +7,8 @@ use crate::reports::state::has_trait;
 use jiff::Timestamp;
 use std::cmp::Reverse;
 use std::collections::HashMap;
-use tracer_api::{FailureTrack, Problem, ProblemState};
+use tracer_api::{FailureTrack, Problem, ProblemState, PublicCode};
+use tracer_engine::record::Traffic;
 use tracer_istio::verdict::ReasonTrait;
 
 /// The factor by which harm must differ to decide the order. It is also the weight of novelty, and of a gateway's clients.
@@ -61,7 +62,10 @@ pub(super) fn find_groups(problems: &[Problem], graph: &CallGraph, ranking: Rank
         let members = || group.roots.iter().chain(&group.above);
         let root = &problems[group.roots[0]];
         let is_failing = members().map(|index| &problems[*index]).any(|own| {
-            own.state == ProblemState::Failing && !own.idle && !own.is_hidden_by_retries() && own.traffic == "app"
+            own.state == ProblemState::Failing
+                && !own.idle
+                && !own.is_hidden_by_retries()
+                && own.traffic == Traffic::App.code()
         });
         let reaches_gateway = members()
             .map(|index| &problems[*index])

@@ -1,7 +1,7 @@
 //! The client and the server of a record, and their names in an answer.
 
 use std::net::IpAddr;
-use tracer_api::{Client, FailedServer, Record, Server};
+use tracer_api::{Client, FailedServer, OwnerKind, PublicCode, Record, Server};
 use tracer_istio::net::Name;
 
 /// The name of the client if the server's node cannot know which client sent a request.
@@ -48,8 +48,8 @@ impl RecordEndpoint<'_> {
         let port = port.map(|port| format!(":{port}")).unwrap_or_default();
         let name = match (namespace, pod, pod_unknown) {
             (Some(namespace), Some(pod), _) => format!("{namespace}/{pod}"),
-            (_, None, Some("service")) => format!("svc/{}", service.unwrap_or("?")),
-            (_, None, Some("node")) => format!("node/{}", workload.unwrap_or("?")),
+            (_, None, Some(owner)) if owner == OwnerKind::Service.code() => format!("svc/{}", service.unwrap_or("?")),
+            (_, None, Some(owner)) if owner == OwnerKind::Node.code() => format!("node/{}", workload.unwrap_or("?")),
             _ if ip.is_unspecified() && port.is_empty() => return UNKNOWN_CLIENT.to_owned(),
             _ if ip.is_ipv6() && !port.is_empty() => format!("[{ip}]"),
             _ => ip.to_string(),

@@ -1,7 +1,8 @@
 //! The names in a record, by which `why` finds the records of its subject.
 
 use std::net::IpAddr;
-use tracer_api::{GatewayVisit, Record};
+use tracer_api::{GatewayVisit, OwnerKind, PublicCode, Record};
+use tracer_engine::record::UnknownReason;
 
 /// The names under which the user can ask about a record.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +31,8 @@ pub struct EndpointNames<'r> {
 impl EndpointNames<'_> {
     /// Returns whether the address may belong to a pod that the daemon could not name.
     pub fn lacks_pod(self) -> bool {
-        matches!(self.pod_unknown, Some("facts-not-synced" | "pod-not-seen-yet" | "address-not-unique"))
+        let reasons = [UnknownReason::FactsNotSynced, UnknownReason::PodNotSeenYet, UnknownReason::AddressNotUnique];
+        reasons.iter().any(|reason| self.pod_unknown == Some(reason.code()))
             && self.ip.is_some_and(|ip| !ip.is_unspecified())
     }
 }
@@ -60,7 +62,8 @@ impl<'r> RecordNames<'r> {
     pub fn called_names(self) -> Option<[Option<String>; 2]> {
         let EndpointNames { namespace, pod, pod_unknown, workload, service, .. } = self.server;
         let workload = pod.and(namespace.zip(workload)).map(|(namespace, name)| format!("{namespace}/{name}"));
-        (workload.is_some() || pod_unknown == Some("service")).then(|| [workload, service.map(str::to_owned)])
+        (workload.is_some() || pod_unknown == Some(OwnerKind::Service.code()))
+            .then(|| [workload, service.map(str::to_owned)])
     }
 
     /// Returns the namespace and the name of the called Service.

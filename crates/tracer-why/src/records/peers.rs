@@ -5,8 +5,9 @@ use super::time_spans::TimeRange;
 use jiff::Timestamp;
 use std::collections::{HashMap, HashSet};
 use std::hash::BuildHasher;
-use tracer_api::Record;
-use tracer_istio::verdict::Reason;
+use tracer_api::{PublicCode, Record};
+use tracer_engine::record::{Reporter, Traffic};
+use tracer_istio::verdict::{Reason, Security};
 
 /// The largest number of peers that are remembered.
 const MAX_PEERS: usize = 100_000;
@@ -28,9 +29,9 @@ impl RemotePeers {
     /// client. The client's node sees every failure of its calls, so a server matters only if it is the subject.
     pub fn add_record(&mut self, record: &Record, range: TimeRange, bears: impl FnOnce(Option<&str>) -> bool) {
         let has_leg = |kind: &str| record.legs.iter().any(|leg| leg.kind == kind);
-        let is_delivered = record.security == "mutual-tls" && !record.has_problem();
+        let is_delivered = record.security == Security::MutualTls.code() && !record.has_problem();
         let leaves_node = is_delivered && has_leg("upstream") && !has_leg("inbound");
-        if record.traffic == "app" {
+        if record.traffic == Traffic::App.code() {
             self.add_server_pod(&record.into(), || {
                 has_leg("inbound") && record.reason.as_deref() != Some(Reason::HostBalanced.code())
             });
@@ -54,7 +55,7 @@ impl RemotePeers {
         range: TimeRange,
         bears: impl FnOnce(Option<&str>) -> bool,
     ) {
-        let by_source = reporter == "source";
+        let by_source = reporter == Reporter::Source.code();
         let client = names.client.namespace.zip(names.client.pod);
         let servers = [names.server.namespace.zip(names.server.workload), names.service()];
         let (local, remote) = if by_source { ([client, None], servers[0].or(servers[1])) } else { (servers, client) };

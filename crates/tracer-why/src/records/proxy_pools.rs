@@ -7,8 +7,10 @@ use super::{RecordOrigin, RecordedGaps, SourceState, TimeQuestion};
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
-use tracer_api::{Coverage, Record, Server};
+use tracer_api::{Coverage, PublicCode, Record, Server};
+use tracer_engine::record::{DataplaneMode, Reporter, Traffic};
 use tracer_istio::gap::{GapEffect, GapKind};
+use tracer_istio::verdict::Class;
 
 /// The largest number of pairs of a client and a server's name that are kept. Further calls judge nothing.
 const MAX_CALLS: usize = 200_000;
@@ -34,15 +36,16 @@ impl ProxyPool {
     /// Returns the pool if the server's node could not judge this connection of a sidecar, and saw no request fail.
     pub fn of_open(record: &Record) -> Option<Self> {
         let has_failure = record.symptom.is_some() || record.failure.is_some() || record.is_failure();
-        let is_open = record.class == "undetermined" && !has_failure;
-        (is_open && record.reporter != "source" && record.client.mesh == "sidecar")
+        let is_open = record.class == Class::Undetermined.code() && !has_failure;
+        (is_open && record.reporter != Reporter::Source.code() && record.client.mesh == DataplaneMode::Sidecar.code())
             .then(|| Self { client: find_caller(record), server_names: list_server_names(record) })
     }
 }
 
 impl ClientCalls {
     pub fn add(&mut self, record: &Record) {
-        let is_call = record.reporter == "source" && record.lookup.is_none() && record.client.pod.is_some();
+        let is_call =
+            record.reporter == Reporter::Source.code() && record.lookup.is_none() && record.client.pod.is_some();
         if !is_call || self.len >= MAX_CALLS {
             return;
         }
@@ -59,7 +62,7 @@ impl ClientCalls {
 }
 
 fn find_caller(record: &Record) -> Caller {
-    (record.client.ip, record.traffic == "app")
+    (record.client.ip, record.traffic == Traffic::App.code())
 }
 
 /// Returns the server's address, and its workload and Service as `namespace/name`.
@@ -69,7 +72,11 @@ pub fn list_server_names(record: &Record) -> BTreeSet<String> {
     let workloads =
         [namespace.as_ref().zip(workload.as_ref()), failed.map(|server| (&server.namespace, &server.workload))];
     let workloads = workloads.into_iter().flatten().map(|(namespace, name)| format!("{namespace}/{name}"));
-    let gateway = record.gateway.as_ref().filter(|_| record.client.mesh != "gateway").map(|own| own.full_name());
+    let gateway = record
+        .gateway
+        .as_ref()
+        .filter(|_| record.client.mesh != DataplaneMode::Gateway.code())
+        .map(|own| own.full_name());
     workloads.chain(service.clone()).chain(gateway).chain([ip.to_string()]).collect()
 }
 

@@ -1,7 +1,8 @@
 //! Chooses between the two reports of one connection.
 
 use tracer_api::{GatewayVisit, PublicCode, Record};
-use tracer_engine::record::FlowOutcome;
+use tracer_engine::record::{FlowOutcome, Reporter};
+use tracer_istio::verdict::Class;
 
 /// Returns the handshake that both reports of a connection have, or `None` for a line that must never be dropped as a
 /// duplicate:
@@ -36,7 +37,7 @@ pub struct ReportTraits<'r> {
 /// the backends that they missed. The client's node may have the observed end of their path.
 pub fn rank_gateway(class: &str, gateway: Option<&GatewayVisit>) -> u8 {
     match gateway {
-        Some(own) if own.ended_by.is_some() || class == "rejected" && !own.backends.is_empty() => 2,
+        Some(own) if own.ended_by.is_some() || class == Class::Rejected.code() && !own.backends.is_empty() => 2,
         Some(own) => u8::from(!own.path.is_empty()),
         None => 0,
     }
@@ -49,13 +50,13 @@ impl ReportTraits<'_> {
     /// source's report is better, because only the source knows the address that the client connected to.
     pub fn outranks(&self, other: &Self) -> bool {
         let rank = |own: &Self, other: &Self| {
-            let is_rejected = own.class == "rejected";
+            let is_rejected = own.class == Class::Rejected.code();
             let is_candidate = own.reason.is_some_and(|reason| other.candidates.contains(&reason));
             // The gateway's node has no reason if the head of an error and its body were in different segments.
             let fills_path = own.reason.is_some() && other.gateway_rank > 0 && other.candidates.is_empty();
             let explains_other = is_rejected && other.reason.is_none() && (is_candidate || fills_path);
             let has_failed = is_rejected && (own.by_source || own.has_failure);
-            let has_verdict = is_rejected || own.class != "undetermined" && own.reason.is_some();
+            let has_verdict = is_rejected || own.class != Class::Undetermined.code() && own.reason.is_some();
             (explains_other, own.gateway_rank, has_failed, has_verdict, own.by_source)
         };
         rank(self, other) > rank(other, self)
@@ -68,7 +69,7 @@ impl<'r> From<&'r Record> for ReportTraits<'r> {
             class: &record.class,
             reason: record.reason.as_deref(),
             candidates: record.candidates.iter().map(|candidate| &*candidate.reason).collect(),
-            by_source: record.reporter == "source",
+            by_source: record.reporter == Reporter::Source.code(),
             has_failure: record.failure.is_some(),
             gateway_rank: rank_gateway(&record.class, record.gateway.as_deref()),
         }

@@ -1,8 +1,9 @@
 //! Decides whether a record that may have a problem has evidence of one (`docs/failures.md#no-problem`).
 
 use tracer_api::{Evidence, Gap, PublicCode, Record};
-use tracer_engine::record::EvidenceKind;
+use tracer_engine::record::{EvidenceKind, FlowOutcome, SeenFrom};
 use tracer_istio::gap::GapKind;
+use tracer_istio::verdict::Class;
 
 const FAILURE_KINDS: [EvidenceKind; 11] = {
     use EvidenceKind as K;
@@ -44,12 +45,12 @@ impl RecordStanding {
             return Self::Stray;
         }
         let first_bytes = || evidence.iter().filter(|line| line.kind == EvidenceKind::FirstBytes.code());
-        let has_ended_badly = match &**outcome {
-            "established" => false,
-            "closed" | "reset" => record.seen_from == "start" && *bytes_sent > 0 && *bytes_received == 0,
-            _ => true,
+        let has_ended_badly = if outcome == FlowOutcome::Closed.code() || outcome == FlowOutcome::Reset.code() {
+            record.seen_from == SeenFrom::Start.code() && *bytes_sent > 0 && *bytes_received == 0
+        } else {
+            outcome != FlowOutcome::Established.code()
         };
-        if class != "undetermined"
+        if class != Class::Undetermined.code()
             || symptom.is_some()
             || failure.is_some()
             || has_ended_badly
@@ -61,7 +62,7 @@ impl RecordStanding {
             return Self::Failed;
         }
         // At the start of a connection, bytes in both directions may be a mere handshake, or a proxy's error.
-        let has_dialogue = record.seen_from == "middle"
+        let has_dialogue = record.seen_from == SeenFrom::Middle.code()
             && *bytes_sent > 0
             && *bytes_received > 0
             && !first_bytes().any(|line| line.says.contains("TLS"));

@@ -2,7 +2,10 @@
 
 use crate::records::names::{EndpointNames, RecordNames};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use tracer_api::{GatewayVisit, Record};
+use tracer_api::{GatewayVisit, PublicCode, Record};
+use tracer_engine::record::Reporter;
+use tracer_istio::impact::SentKind;
+use tracer_istio::verdict::Basis;
 
 /// A call, as hashes of its names. The names themselves would take more memory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -38,8 +41,10 @@ impl ObservedCall {
             route: hash((from, to, server.port)),
             client: hash(client_ip) as u32,
             server: server.pod.map_or_else(|| hash(server.ip), hash) as u32,
-            by_source: reporter == "source",
-            payload: send.filter(|send| !matches!(*send, "none" | "unknown")).map(|send| hash((send, host)) as u32),
+            by_source: reporter == Reporter::Source.code(),
+            payload: send
+                .filter(|send| ![SentKind::Nothing.code(), SentKind::Unknown.code()].contains(send))
+                .map(|send| hash((send, host)) as u32),
             host: names.gateway_host().map(|host| hash(host) as u32),
             is_lookup: false,
         }
@@ -68,7 +73,7 @@ pub(crate) const NO_SUCCESS: &str = "no-success";
 /// `NO_SUCCESS`. A sidecar accepts every connection of its application, so a predicted verdict shows that only together
 /// with an answer. Records of older daemons lack that evidence, but have the status of a gateway.
 pub(crate) fn shows_success(basis: &str, bytes_received: u64, gateway: Option<&GatewayVisit>) -> bool {
-    (basis == "observed" || bytes_received > 0) && gateway.is_none_or(|gateway| gateway.status < Some(400))
+    (basis == Basis::Observed.code() || bytes_received > 0) && gateway.is_none_or(|gateway| gateway.status < Some(400))
 }
 
 /// The place of a flow among those of its daemon, in the order in which they began.

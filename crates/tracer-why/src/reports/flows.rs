@@ -23,8 +23,11 @@ use crate::records::{
 };
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap, HashSet};
-use tracer_api::{Candidate, Code, Gap, Line, PodPlaces, Problem, Record};
+use tracer_api::{Candidate, Code, Gap, Line, PodPlaces, Problem, PublicCode, Record};
+use tracer_engine::record::{DataplaneMode, EvidenceKind, Reporter, SeenFrom, Traffic};
+use tracer_istio::impact::SentKind;
 use tracer_istio::net::Name;
+use tracer_istio::verdict::Class;
 use tracer_recording::record_cache::RecordShape;
 
 /// The largest number of assumptions that an answer lists.
@@ -179,7 +182,7 @@ impl SearchResult {
             self.unread_lookups.add_record(record);
             self.flows.has_served_host |=
                 subject.is_host_of(&names) && names.backends().next().is_some() && !record.has_problem();
-            let assumed = record.evidence.iter().filter(|line| line.kind == "assumed");
+            let assumed = record.evidence.iter().filter(|line| line.kind == EvidenceKind::Assumed.code());
             let room = MAX_ASSUMPTIONS.saturating_sub(self.assumptions.len());
             self.assumptions.extend(assumed.take(room).map(|line| line.says.clone()));
             return RecordRole::OfSubject(self.flows.find_traits(record));
@@ -192,13 +195,13 @@ impl SearchResult {
             return RecordRole::Uncounted;
         }
         if let Some(gateway) =
-            names.gateway.filter(|own| own.other_hosts && own.unreadable && record.seen_from == "middle")
+            names.gateway.filter(|own| own.other_hosts && own.unreadable && record.seen_from == SeenFrom::Middle.code())
         {
             self.flows.gateways.add_older_tls(gateway);
         }
         // A server's address may just be unused, unless a sidecar accepted the call.
         let lacks_pod = names.client.lacks_pod() || names.server.lacks_pod() && has_leg("inbound");
-        if lacks_pod && subject.needs_pod_names() && record.traffic == "app" && may_be_rejected(record) {
+        if lacks_pod && subject.needs_pod_names() && record.traffic == Traffic::App.code() && may_be_rejected(record) {
             RecordRole::UnnamedProblem
         } else {
             RecordRole::Uncounted
@@ -213,23 +216,27 @@ impl SearchResult {
 
 fn has_worked(record: &Record) -> bool {
     !record.has_problem()
-        && record.class != "undetermined"
+        && record.class != Class::Undetermined.code()
         && shows_success(&record.basis, record.bytes_received, record.gateway.as_deref())
         && record.evidence.iter().all(|line| line.kind != NO_SUCCESS)
 }
 
 /// A gateway's TLS does not count: it is a gap unless a witness covers it.
 fn is_opaque(record: &Record) -> bool {
-    let is_unread = record.first_bytes.as_ref().map_or(record.class == "opaque-tcp", |own| own.send != "unknown");
-    record.traffic == "app"
+    let is_unread = record
+        .first_bytes
+        .as_ref()
+        .map_or(record.class == Class::OpaqueTcp.code(), |own| own.send != SentKind::Unknown.code());
+    record.traffic == Traffic::App.code()
         && record.gateway.is_none()
-        && record.client.mesh != "gateway"
+        && record.client.mesh != DataplaneMode::Gateway.code()
         && is_unread
         && !is_http(record)
 }
 
 fn may_be_rejected(record: &Record) -> bool {
-    record.class == "rejected" || record.has_problem() && record.candidates.iter().any(|own| own.class == "rejected")
+    record.class == Class::Rejected.code()
+        || record.has_problem() && record.candidates.iter().any(|own| own.class == Class::Rejected.code())
 }
 
 impl SubjectFlows {
@@ -256,7 +263,7 @@ impl SubjectFlows {
             }));
         }
         if record.is_folded() {
-            let is_application = record.traffic == "app";
+            let is_application = record.traffic == Traffic::App.code();
             let common = FoldedCall { call, has_worked: has_worked(record), is_application, is_opaque, route };
             return self.folds.add(record, common, |time| range.contains(time));
         }
@@ -272,17 +279,18 @@ impl SubjectFlows {
         if self.flows.get(&flow).is_some_and(is_current) {
             return;
         }
-        let repeated = record.repeated.as_ref().map(|repeated| (repeated.count, record.reporter == "source"));
+        let repeated =
+            record.repeated.as_ref().map(|repeated| (repeated.count, record.reporter == Reporter::Source.code()));
         let kind = if repeated.is_some() { ReportKind::RepeatedFlows } else { ReportKind::Flow };
         let problem = series.map(|series| self.table.add(series, record, kind, call, route));
-        let is_application = record.traffic == "app";
+        let is_application = record.traffic == Traffic::App.code();
         // If the flows of a record differ, its time may be that of another call than the one it describes.
         let is_anonymous = |field: &Code| field == "client" && record.gateway.is_some() && record.client.pod.is_none();
         let is_one_call = record.repeated.as_ref().is_none_or(|repeated| repeated.various.iter().all(is_anonymous));
         let (time, order) = (record.time, FlowOrder::of(&record.id));
         let success = (has_worked(record) && is_one_call).then_some(Success { call, time, order });
-        let handshake =
-            shared_handshake(record).map(|handshake| (read_handshake(handshake), record.reporter == "source"));
+        let handshake = shared_handshake(record)
+            .map(|handshake| (read_handshake(handshake), record.reporter == Reporter::Source.code()));
         self.flows.insert(
             flow,
             LatestReport { time, is_application, is_opaque, problem, success, route, repeated, handshake },
@@ -347,7 +355,7 @@ impl SubjectFlows {
         let pairs = of_side(true).filter_map(|(handshake, id)| Some((id, *destinations.get(&handshake)?)));
         let ranked = pairs.map(|(source, destination)| {
             let (own, other) = (traits(source, true), traits(destination, false));
-            let is_better = match [&own, &other].map(|report| report.class == "rejected") {
+            let is_better = match [&own, &other].map(|report| report.class == Class::Rejected.code()) {
                 [is_rejected, is_other_rejected] if is_rejected != is_other_rejected => is_rejected,
                 _ => own.outranks(&other),
             };
@@ -391,8 +399,8 @@ impl SubjectFlows {
     /// Adds a record of a server's node that may explain a failure of the subject, although it does not name the
     /// client.
     pub(crate) fn add_related(&mut self, subject: &Subject, record: &Record) {
-        let is_unnamed = record.reporter == "destination" && !subject.is_in(&record.into());
-        if is_unnamed && (record.class == "rejected" || record.symptom.is_some()) {
+        let is_unnamed = record.reporter == Reporter::Destination.code() && !subject.is_in(&record.into());
+        if is_unnamed && (record.class == Class::Rejected.code() || record.symptom.is_some()) {
             let traits = self.find_traits(record);
             self.add_failure(record, traits, ReportKind::Related);
         }
@@ -488,8 +496,9 @@ impl SubjectFlows {
             guard.fail_on.is_empty()
                 || guard.find_open_outcome(own.key.problem.reason.as_deref(), &candidates, false).is_some()
         });
-        let newest =
-            unproven.filter(|own| own.key.problem.traffic == "app").max_by_key(|own| (own.newest.time, &own.newest.id));
+        let newest = unproven
+            .filter(|own| own.key.problem.traffic == Traffic::App.code())
+            .max_by_key(|own| (own.newest.time, &own.newest.id));
         let gap = newest.map(|own| describe_unproven(&own.client, &own.key.problem.to, &own.newest.id));
         others.retain(|report| report.standing == RecordStanding::Stray);
         SubjectFindings { problems: group(&reports), strays: group(&others), gap }

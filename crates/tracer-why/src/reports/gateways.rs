@@ -5,7 +5,8 @@ use crate::records::names::RecordNames;
 use crate::records::{TimeRange, UnreadableGateways};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use tracer_api::{Gap, GatewayVisit, Record};
+use tracer_api::{Gap, GatewayVisit, PublicCode, Record};
+use tracer_engine::record::SeenFrom;
 use tracer_istio::gap::GapKind;
 use tracer_istio::net::Name;
 
@@ -78,9 +79,9 @@ impl SeenGateways {
         };
         let first = record.repeated.as_ref().map_or(record.time, |repeated| repeated.since);
         let time = range.intersect(TimeRange { since: first, until: record.time });
-        if let Some(time) =
-            time.filter(|_| record.seen_from == "start" && !record.has_problem() && self.in_use.len() <= MAX_NAMES)
-        {
+        if let Some(time) = time.filter(|_| {
+            record.seen_from == SeenFrom::Start.code() && !record.has_problem() && self.in_use.len() <= MAX_NAMES
+        }) {
             let known = self.in_use.entry(visit.full_name()).or_insert(time);
             *known = known.join(time);
         }

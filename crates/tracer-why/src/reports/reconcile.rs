@@ -7,7 +7,8 @@
 use super::series::{NO_ANSWER, ProblemKey, Report, ReportKind, Series};
 use jiff::SignedDuration;
 use std::collections::{BTreeSet, HashMap};
-use tracer_istio::verdict::{Cause, Reason};
+use tracer_istio::verdict::{Cause, Class, Reason};
+use tracer_istio::walk::outcome::Component;
 
 /// The longest time between two reports of one request. A verdict may take 12 seconds, and the clocks of nodes differ.
 pub(crate) const MAX_DISTANCE: SignedDuration = SignedDuration::from_secs(15);
@@ -159,7 +160,8 @@ fn compare(series: &[Series], source: usize, destination: usize) -> Option<Count
     let is_same_status = client_side.statuses() == server_side.statuses();
     if theirs.symptom.is_some() {
         let failure = client_side.newest.failure.as_ref();
-        let is_local = failure.is_some_and(|failure| failure.written_by.as_deref() == Some("source-proxy"));
+        let is_local =
+            failure.is_some_and(|failure| failure.written_by.as_deref() == Some(Component::SourceProxy.code()));
         return match (&ours.symptom, &ours.reason) {
             _ if !is_same_status || is_local => None,
             (Some(_), _) if ours.symptom == theirs.symptom => found(source, true),
@@ -167,7 +169,7 @@ fn compare(series: &[Series], source: usize, destination: usize) -> Option<Count
             _ => None,
         };
     }
-    if ours.class != "rejected" || theirs.class != "rejected" {
+    if ours.class != Class::Rejected.code() || theirs.class != Class::Rejected.code() {
         return None;
     }
     match (&ours.reason, &theirs.reason) {
@@ -188,8 +190,8 @@ fn compare(series: &[Series], source: usize, destination: usize) -> Option<Count
 fn join_by_time(series: &[Series], source: usize, destination: usize) -> Option<Counterpart> {
     let [client_side, server_side] = [source, destination].map(|index| &series[index]);
     let (ours, theirs) = (&client_side.key.problem, &server_side.key.problem);
-    let can_be_same = ours.class == "rejected"
-        && theirs.class == "rejected"
+    let can_be_same = ours.class == Class::Rejected.code()
+        && theirs.class == Class::Rejected.code()
         && client_side.was_forwarded()
         && !server_side.client_ip.is_unspecified();
     let is_frozen = theirs.cause.as_deref() == Some(Cause::RequestUnread.code());

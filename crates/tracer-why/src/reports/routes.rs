@@ -7,6 +7,7 @@ use crate::records::names::RecordNames;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use tracer_api::Code;
+use tracer_istio::verdict::Class;
 
 /// The largest number of routes that are kept. Reports without a route keep the server's view.
 const MAX_ROUTES: usize = 100_000;
@@ -55,7 +56,7 @@ impl ClientRoutes {
         let route = &mut self.routes[index];
         route.is_http |= is_http;
         if let (None, (class, Some(reason))) = (&route.verdict, verdict)
-            && !matches!(class, "rejected" | "undetermined")
+            && !matches!(Class::from_code(class), Some(Class::Rejected | Class::Undetermined))
         {
             route.verdict = Some((class.to_owned().into(), reason.to_owned().into()));
         }

@@ -9,8 +9,11 @@ use crate::records::{ProxyPool, RecordEndpoint, RecordStanding, describe_lookup,
 use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
-use tracer_api::{Candidate, Code, Failure, GatewayVisit, Record, Server};
+use tracer_api::{Candidate, Code, Failure, GatewayVisit, PublicCode, Record, Server};
+use tracer_engine::record::{DataplaneMode, FlowOutcome, Reporter, SeenFrom, VerdictScope};
+use tracer_istio::impact::SentKind;
 use tracer_istio::net::Name;
+use tracer_istio::verdict::Class;
 
 /// The number of recent flows that a series keeps as possible examples.
 const MAX_NEWEST: usize = 4;
@@ -172,7 +175,7 @@ impl SeriesTable {
         let position = examples.partition_point(|(time, ..)| *time >= record.time);
         if position < MAX_NEWEST && examples[..position].iter().all(|(_, id, _)| *id != record.id) {
             examples.retain(|(_, id, _)| *id != record.id);
-            let has_bytes = record.first_bytes.as_ref().is_none_or(|bytes| bytes.send != "unknown");
+            let has_bytes = record.first_bytes.as_ref().is_none_or(|bytes| bytes.send != SentKind::Unknown.code());
             examples.insert(position, (record.time, record.id.clone(), has_bytes));
             examples.truncate(MAX_NEWEST);
         }
@@ -188,7 +191,7 @@ impl SeriesTable {
             order: FlowOrder::of(&record.id),
             is_retried: false,
             is_confirmed: false,
-            is_older: record.seen_from == "middle",
+            is_older: record.seen_from == SeenFrom::Middle.code(),
             paired_with: None,
             served_by: None,
             is_reminder: count == 0,
@@ -207,11 +210,11 @@ impl Series {
         let has_error = record.failure.as_ref().is_some_and(|own| own.status >= Some(400) || own.grpc_status.is_some());
         Self {
             is_only_syn: record.client.unconfirmed,
-            has_gateway_client: record.client.mesh == "gateway",
-            has_sidecar_client: record.client.mesh == "sidecar",
+            has_gateway_client: record.client.mesh == DataplaneMode::Gateway.code(),
+            has_sidecar_client: record.client.mesh == DataplaneMode::Sidecar.code(),
             can_be_retried: (has_error
-                || record.outcome == "refused"
-                || record.class == "rejected" && !record.is_failure())
+                || record.outcome == FlowOutcome::Refused.code()
+                || record.class == Class::Rejected.code() && !record.is_failure())
                 && record.reason.as_deref().is_none_or(|reason| !NEVER_RETRIED.contains(&reason)),
             is_http: is_http(record),
             client: client.map_or_else(|| key.from.clone(), |(namespace, name)| format!("{namespace}/{name}")),
@@ -267,7 +270,7 @@ impl SeriesKey {
             failed_pod: failed.map(|server| format!("{}/{}", server.namespace, server.pod)),
             host: record.gateway.as_ref().and_then(|gateway| gateway.host.clone()),
             node: record.node.clone(),
-            by_source: record.reporter == "source",
+            by_source: record.reporter == Reporter::Source.code(),
             has_failure: failure.is_some() || record.is_failure(),
             response: failure.and_then(describe_response),
         }
@@ -286,11 +289,11 @@ impl ProblemKey {
             candidates,
             ended_at: record.ended_at.clone(),
             symptom: record.symptom.as_ref().map(|symptom| symptom.code.clone()),
-            connecting: record.outcome == "still-connecting",
+            connecting: record.outcome == FlowOutcome::StillConnecting.code(),
             traffic: record.traffic.clone(),
             // If a DNS server does not answer, all names fail alike.
             to: describe_lookup(record)
-                .filter(|_| record.outcome != "timed-out")
+                .filter(|_| record.outcome != FlowOutcome::TimedOut.code())
                 .unwrap_or_else(|| without_unknown_port(record, describe_destination(&record.server))),
             gateway_route: record.gateway.as_ref().map(|own| (own.ended_by.clone(), own.backends.clone())),
         }
@@ -328,14 +331,16 @@ fn describe_destination(server: &Server) -> String {
 
 /// Returns whether a record shows that its node reads the answers as HTTP.
 pub(crate) fn is_http(record: &Record) -> bool {
-    record.scope == "first-request"
+    record.scope == VerdictScope::FirstRequest.code()
         || record.first_bytes.as_ref().is_some_and(|payload| payload.send.starts_with("http"))
         || record.failure.as_ref().is_some_and(|failure| failure.status.is_some() || failure.grpc_status.is_some())
 }
 
 /// Returns whether the server's node saw only the port of the server's sidecar.
 fn has_unknown_port(record: &Record) -> bool {
-    record.reporter == "destination" && record.server.mesh == "sidecar" && record.server.port == INBOUND_PORT
+    record.reporter == Reporter::Destination.code()
+        && record.server.mesh == DataplaneMode::Sidecar.code()
+        && record.server.port == INBOUND_PORT
 }
 
 fn without_unknown_port(record: &Record, destination: String) -> String {

@@ -10,8 +10,9 @@ use crate::records::TimeRange;
 use jiff::{SignedDuration, Timestamp};
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
-use tracer_api::{Example, Problem, ProblemState};
-use tracer_istio::verdict::{Cause, Origin, Reason, ReasonTrait};
+use tracer_api::{Example, Problem, ProblemState, PublicCode};
+use tracer_engine::record::Traffic;
+use tracer_istio::verdict::{Cause, Class, Origin, Reason, ReasonTrait};
 
 /// The time by which the record of a failure may follow the failure itself.
 pub(crate) const REPORT_DELAY: SignedDuration = SignedDuration::from_secs(10);
@@ -209,8 +210,8 @@ fn has_fault_still(problem: &Problem) -> bool {
 pub(crate) fn is_lasting_failure(problem: &Problem) -> bool {
     // In a long rollout, the probes of one pod after another fail.
     let is_brief = |pod: &Example| pod.last.duration_since(pod.first) < MIN_SILENCE;
-    let is_of_restart = problem.traffic == "probe"
-        || problem.traffic == "scrape"
+    let is_of_restart = problem.traffic == Traffic::Probe.code()
+        || problem.traffic == Traffic::Scrape.code()
             && (origin_of(problem) == Origin::Runtime || has_trait(problem, ReasonTrait::DepartedPod));
     let is_brief_probe = is_of_restart && problem.examples.iter().all(is_brief);
     problem.state == ProblemState::Failing && !is_brief_probe
@@ -224,7 +225,7 @@ pub fn may_be_other_requests(problem: &Problem) -> bool {
 
 /// Returns whether the problem's flows may just as well have worked.
 pub fn is_uncertain(problem: &Problem) -> bool {
-    problem.class == "undetermined" && !problem.connecting && !problem.is_proxy_fault()
+    problem.class == Class::Undetermined.code() && !problem.connecting && !problem.is_proxy_fault()
 }
 
 /// Returns whether a problem from before the time range probably still exists.
@@ -253,7 +254,7 @@ pub(crate) fn sort_problems(problems: &mut [Problem]) {
             ProblemState::Failing if problem.is_hidden_by_retries() => 4,
             ProblemState::Failing if problem.idle => 2,
             ProblemState::Failing | ProblemState::Ongoing if can_be_repaired => 0,
-            ProblemState::Failing if !is_passing && class == "rejected" => 1,
+            ProblemState::Failing if !is_passing && class == Class::Rejected.code() => 1,
             ProblemState::Failing => 3,
             ProblemState::Ongoing => 4,
             ProblemState::Stopped if is_uncertain(problem) => 8,
@@ -261,7 +262,15 @@ pub(crate) fn sort_problems(problems: &mut [Problem]) {
             ProblemState::Stopped => 6,
             ProblemState::Fixed => 7,
         };
-        (urgency, class != "rejected", traffic != "app", is_passing, Reverse((*count, *last)), to.clone(), id.clone())
+        (
+            urgency,
+            class != Class::Rejected.code(),
+            traffic != Traffic::App.code(),
+            is_passing,
+            Reverse((*count, *last)),
+            to.clone(),
+            id.clone(),
+        )
     });
 }
 

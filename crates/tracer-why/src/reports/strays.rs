@@ -8,6 +8,7 @@ use crate::records::RecordStanding::{Failed, Stray};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use tracer_api::Problem;
+use tracer_istio::verdict::Class;
 
 /// The time before a recognized outage in which equal failures belong to it.
 const ONSET: SignedDuration = SignedDuration::from_mins(5);
@@ -48,7 +49,7 @@ pub(crate) fn judge_strays(
     for report in reports.iter_mut().filter(|report| report.standing == Failed) {
         let own = &series[report.series];
         let is_known_stray = own.newest.gateway.is_some()
-            && own.key.problem.class == "rejected"
+            && own.key.problem.class == Class::Rejected.code()
             && reasons.contains(&(client_of(report), reason_of(report)));
         // The gateway's node may still be judging the latest calls.
         let is_pending =

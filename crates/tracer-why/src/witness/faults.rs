@@ -231,7 +231,7 @@ fn to_problem(
         hidden_by_retries: Some(false),
         class: "undetermined".into(),
         reason: Some(kind.code.into()),
-        scope: "proxy".into(),
+        scope: Problem::PROXY_SCOPE.into(),
         traffic: "app".into(),
         from: vec![proxy.workload.clone()],
         to: object,

@@ -9,8 +9,9 @@ use crate::reports::reconcile::MAX_DISTANCE;
 use crate::reports::state::{MIN_SILENCE, has_ceased};
 use jiff::SignedDuration;
 use std::collections::HashMap;
-use tracer_api::{FailureTrack, GatewayVisit, Problem, ProblemState, WhyAnswer, Witness};
-use tracer_istio::verdict::{Symptom, reason_text, rejected_text};
+use tracer_api::{FailureTrack, GatewayVisit, Problem, ProblemState, PublicCode, WhyAnswer, Witness};
+use tracer_engine::record::Traffic;
+use tracer_istio::verdict::{Class, Symptom, reason_text, rejected_text};
 
 pub(super) fn add_failures(inquiry: Inquiry<'_>, failures: Vec<LoggedFailure>, answer: &mut WhyAnswer) {
     let known = [answer.troubles.len(), answer.stray.len()];
@@ -74,14 +75,18 @@ fn is_same(seen: &Problem, logged: &Problem) -> bool {
         // The gateway's own answer is no application's.
         (None, None) => {
             seen.symptom.is_none()
-                && seen.class == "rejected"
+                && seen.class == Class::Rejected.code()
                 && seen.status.is_none_or(|own| Some(own) == logged.status)
         }
         (Some(_), _) => seen.symptom == logged.symptom || seen.status == logged.status,
     };
     let is_near = seen.first.duration_since(logged.last) <= MAX_DISTANCE
         && logged.first.duration_since(seen.last) <= MAX_DISTANCE;
-    (is_at_gateway || is_behind) && is_alike && is_near && !seen.is_hidden_by_retries() && seen.traffic == "app"
+    (is_at_gateway || is_behind)
+        && is_alike
+        && is_near
+        && !seen.is_hidden_by_retries()
+        && seen.traffic == Traffic::App.code()
 }
 
 /// `count` is the number of logged requests that the problem stands for.

@@ -4,7 +4,7 @@ use super::Inquiry;
 use crate::phrases::count;
 use std::collections::BTreeSet;
 use tracer_api::{HostRoute, PathSurvey, Problem, ProblemState, RouteFault, WhyAnswer, Witness, WitnessNote};
-use tracer_istio::verdict::Reason;
+use tracer_istio::verdict::{Class, Reason};
 
 /// Gives the failures that only a log shows the explanation of their own paths, which `survey` has simulated.
 pub(super) fn explain_by_paths(survey: &PathSurvey, problems: &mut [Problem]) {
@@ -54,7 +54,9 @@ fn is_same(problem: &Problem, route: &HostRoute, fault: &RouteFault) -> bool {
         |reason: &str| reason == fault.reason || unrouted.contains(&reason) && unrouted.contains(&&*fault.reason);
     let is_alike = match &problem.reason {
         Some(reason) => has_reason(reason),
-        None if problem.candidates.is_empty() => problem.class == "rejected" && !route.gateway.backends.is_empty(),
+        None if problem.candidates.is_empty() => {
+            problem.class == Class::Rejected.code() && !route.gateway.backends.is_empty()
+        }
         None => problem.candidates.iter().any(|own| has_reason(&own.reason)),
     };
     let is_leg = |track: &tracer_api::FailureTrack| {

@@ -9,8 +9,9 @@ use crate::reports::state::{MIN_SILENCE, has_ceased};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
-use tracer_api::{Problem, ProblemState, Witness};
-use tracer_istio::verdict::reason_text;
+use tracer_api::{Problem, ProblemState, PublicCode, Witness};
+use tracer_engine::record::VerdictScope;
+use tracer_istio::verdict::{Class, reason_text};
 use tracer_proxy::{AccessEntry, ProxyRole, TrafficDirection};
 
 /// The largest distance between two lines about one request. The clocks of nodes differ.
@@ -160,7 +161,7 @@ pub(super) fn explain_problems(range: TimeRange, hearing: &Hearing, problems: &m
 fn continue_problem(problem: &mut Problem, later: &[&AccessEntry], now: Timestamp) {
     let Some(last) = later.last().filter(|last| last.time.duration_since(problem.last) > VERDICT_DELAY) else { return };
     let [track] = &mut problem.tracks[..] else { return };
-    if problem.limits.changed_facts.is_none() || problem.scope != "failure" {
+    if problem.limits.changed_facts.is_none() || problem.scope != VerdictScope::Failure.code() {
         return;
     }
     track.times.extend(later.iter().map(|entry| (entry.time, 1)));
@@ -182,10 +183,10 @@ fn fits(problem: &Problem, entry: &AccessEntry) -> bool {
     match (judge_entry(entry), &problem.reason) {
         (Some(LoggedVerdict::Named(reason, _)), Some(own)) => own == reason.code(),
         (Some(LoggedVerdict::Named(reason, _)), None) => {
-            problem.class == "rejected" && problem.candidates.is_empty()
+            problem.class == Class::Rejected.code() && problem.candidates.is_empty()
                 || problem.candidates.iter().any(|own| own.reason == reason.code())
         }
-        (_, None) => problem.class == "rejected",
+        (_, None) => problem.class == Class::Rejected.code(),
         (_, Some(_)) => problem.response_flag.as_ref().is_some_and(|flag| entry.flags.has(flag)),
     }
 }

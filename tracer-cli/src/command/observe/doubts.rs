@@ -1,7 +1,8 @@
 //! Keeps the undetermined flows of `observe` until another record settles them.
 
 use std::collections::BTreeMap;
-use tracer_api::{Gap, Record};
+use tracer_api::{Gap, PublicCode, Record};
+use tracer_engine::record::FlowOutcome;
 use tracer_why::records::{ClientCalls, OpenReports, ProxyPool, RecordStanding};
 
 /// The largest number of connects, and of origins, that wait. Further ones are never settled.
@@ -38,7 +39,9 @@ impl FlowDoubts {
         self.calls.add(record);
         if self.connects.is_empty()
             || record.is_failure()
-            || !matches!(&*record.outcome, "established" | "closed" | "reset")
+            || ![FlowOutcome::Established, FlowOutcome::Closed, FlowOutcome::Reset]
+                .iter()
+                .any(|outcome| record.outcome == outcome.code())
             || record.has_problem() && RecordStanding::of(record) != RecordStanding::Working
         {
             return;

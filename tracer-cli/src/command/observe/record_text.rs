@@ -6,7 +6,9 @@ use crate::command::text::{
 };
 use std::fmt::{self, Write as _};
 use std::net::SocketAddr;
-use tracer_api::{Evidence, Leg, Record, RepeatedFlows, Symptom};
+use tracer_api::{Evidence, Leg, PublicCode, Record, RepeatedFlows, Symptom};
+use tracer_engine::record::{FlowOutcome, Traffic};
+use tracer_istio::verdict::Security;
 use tracer_why::records::{RecordEndpoint, describe_lookup};
 
 /// The width of the time and a space: `10:00:00.123 `.
@@ -34,7 +36,8 @@ pub(super) fn compact_line(record: &Record, columns: usize) -> String {
     }
     let width = columns.saturating_sub(TIME_WIDTH + 2);
     let class = class_heading(record);
-    let security = if record.security == "unknown" { String::new() } else { format!(" {}", record.security) };
+    let security =
+        if record.security == Security::Unknown.code() { String::new() } else { format!(" {}", record.security) };
     let mut details = format!("{}{security}", verdict_details(record, usize::MAX));
     if MIN_ENDPOINTS_WIDTH + class.chars().count() + 1 + details.chars().count() > width {
         details = verdict_details(record, width.saturating_sub(MIN_ENDPOINTS_WIDTH + class.chars().count() + 1));
@@ -92,14 +95,18 @@ fn endpoints(record: &Record, width: usize) -> String {
 
 /// Returns the class in capitals, or `CONNECTING` for a connection attempt without an answer.
 fn class_heading(record: &Record) -> String {
-    if record.outcome == "still-connecting" { "CONNECTING".to_owned() } else { record.class.to_uppercase() }
+    if record.outcome == FlowOutcome::StillConnecting.code() {
+        "CONNECTING".to_owned()
+    } else {
+        record.class.to_uppercase()
+    }
 }
 
 fn reason(record: &Record) -> String {
     if let Some(lookup) = record.lookup.as_ref().filter(|_| record.is_lookup_notice()) {
         return lookup.result.to_string();
     }
-    if record.reason.is_none() && record.outcome == "still-connecting" {
+    if record.reason.is_none() && record.outcome == FlowOutcome::StillConnecting.code() {
         return format!("{} SYNs unanswered", record.syn_retransmits + 1);
     }
     let candidates = record.candidates.iter().map(|candidate| &candidate.reason);
@@ -223,7 +230,7 @@ fn describe_connection(record: &Record) -> String {
     };
     let Record { basis, security, outcome, traffic, bytes_sent, bytes_received, .. } = record;
     let ambiguous = if record.legs_ambiguous { ", legs ambiguous" } else { "" };
-    let traffic = if traffic == "app" { String::new() } else { format!(", {traffic}") };
+    let traffic = if traffic == Traffic::App.code() { String::new() } else { format!(", {traffic}") };
     let end = describe_end(&record.class, record.ended_at.as_ref());
     format!(
         "{outcome}{end}, {basis}, security {security}, {connect}, {bytes_sent} B sent, {bytes_received} B received{traffic}{ambiguous}"

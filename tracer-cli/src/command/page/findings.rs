@@ -3,7 +3,8 @@
 //! They decide the released key `conclusion` of the route `feed`. The page takes its problems from the route `why`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use tracer_api::{Gap, Record};
+use tracer_api::{Gap, PublicCode, Record};
+use tracer_engine::record::Traffic;
 use tracer_istio::net::Name;
 use tracer_why::records::{
     ClientCalls, OpenReports, ProxyPool, RecordEndpoint, RecordStanding, describe_unproven, find_client_namespace,
@@ -40,7 +41,9 @@ impl FeedFindings {
     /// Adds a record of the time range. `standing` is present if it may have a problem.
     pub(super) fn add(&mut self, record: &Record, standing: Option<RecordStanding>) {
         self.calls.add(record);
-        if record.traffic != "app" || !matches!(standing, Some(RecordStanding::Failed | RecordStanding::Unproven)) {
+        if record.traffic != Traffic::App.code()
+            || !matches!(standing, Some(RecordStanding::Failed | RecordStanding::Unproven))
+        {
             return;
         }
         let [from, to] = RecordEndpoint::both(record).map(|endpoint| endpoint.short_name());

@@ -5,7 +5,8 @@ use super::table::is_merely_silent;
 use crate::command::text::{count, describe_end};
 use crate::names::list_choices;
 use jiff::Timestamp;
-use tracer_api::{FixLimits, Problem, ProblemState, WhyAnswer};
+use tracer_api::{FixLimits, Problem, ProblemState, PublicCode, WhyAnswer};
+use tracer_engine::record::Traffic;
 use tracer_istio::verdict::Cause;
 use tracer_why::answer::ConcludedAnswer;
 use tracer_why::phrases::{format_time, is_same_day};
@@ -94,7 +95,7 @@ pub(crate) fn describe_calls(answer: &WhyAnswer, problem: &Problem, to: &str) ->
         amount => count(amount, if problem.counts_requests() { "request" } else { "flow" }),
     };
     let amount = if problem.sampled { format!("at least {amount}") } else { amount };
-    let traffic = if traffic == "app" { String::new() } else { format!(", {traffic} traffic") };
+    let traffic = if traffic == Traffic::App.code() { String::new() } else { format!(", {traffic} traffic") };
     let [first, last] = [first, last].map(|time| format_time(answer, *time));
     let time = if first == last { first } else { format!("{first} to {last}") };
     let end = describe_end(class, ended_at.as_ref());

@@ -15,9 +15,10 @@ use std::fmt::Display;
 use std::ops::ControlFlow;
 use std::time::Duration;
 use tracer_api::{
-    Backlog, FixReport, Line, NameQuery, ObserveRequest, PathObject, PathSurvey, PodPlaces, Record, SearchTexts,
-    SurveyQuery,
+    Backlog, FixReport, Line, NameQuery, ObserveRequest, PathObject, PathSurvey, PodPlaces, PublicCode, Record,
+    SearchTexts, SurveyQuery,
 };
+use tracer_engine::record::Traffic;
 use tracer_istio::net::Name;
 use tracer_kube::proxies::{ChangedObject, ProxyReader};
 use tracer_program::exit::CommandError;
@@ -79,7 +80,7 @@ impl<'s> SearchedSource<'s> {
         // messages to the flows of the subject.
         let wanted = subject.clone();
         stream.set_progress_filter(move |record| {
-            record.traffic == "app" && range.contains(record.time) && wanted.is_in(&record.into())
+            record.traffic == Traffic::App.code() && range.contains(record.time) && wanted.is_in(&record.into())
         });
         let (mut result, mut cache) = (SearchResult::default(), RecordCache::default());
         loop {

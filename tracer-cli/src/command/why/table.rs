@@ -5,6 +5,7 @@ use anstyle::Style;
 use jiff::Timestamp;
 use std::fmt::{self, Write};
 use tracer_api::{Problem, ProblemState};
+use tracer_istio::verdict::Class;
 use tracer_why::phrases::describe_verdict;
 use tracer_why::reports::is_uncertain;
 
@@ -77,7 +78,7 @@ pub(crate) fn to_cells(number: usize, problem: &Problem, format: &dyn Fn(Timesta
     };
     let verdict = match &problem.symptom {
         Some(symptom) => symptom.to_string(),
-        None if problem.class == "undetermined" && !problem.is_proxy_fault() => {
+        None if problem.class == Class::Undetermined.code() && !problem.is_proxy_fault() => {
             format!("undetermined: {}", describe_verdict(problem))
         }
         None => describe_verdict(problem),

@@ -15,7 +15,9 @@ use opentelemetry_proto::tonic::logs::v1::{LogRecord, ResourceLogs, ScopeLogs, S
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use prost::Message;
 use std::io::Write;
-use tracer_api::{Client, Origin, Outage, Record, Server, Shedding};
+use tracer_api::{Client, Origin, Outage, PublicCode, Record, Server, Shedding};
+use tracer_engine::record::Reporter;
+use tracer_istio::verdict::Class;
 use tracer_recording::output::OutputRecord;
 
 const SCOPE: &str = "mesh-tracer";
@@ -75,7 +77,7 @@ pub(super) fn to_log_record(record: &OutputRecord) -> LogRecord {
             log_record(time, SeverityNumber::Info, "mesh_tracer.lookup", record.line(), flow_attributes(&public))
         }
         Some(public) => {
-            let is_rejected = public.class == "rejected";
+            let is_rejected = public.class == Class::Rejected.code();
             let severity = if is_rejected { SeverityNumber::Warn } else { SeverityNumber::Info };
             log_record(time, severity, "mesh_tracer.flow", record.line(), flow_attributes(&public))
         }
@@ -125,7 +127,7 @@ fn flow_attributes(record: &Record) -> Vec<KeyValue> {
     // `k8s.namespace.name` and `k8s.pod.name` identify the pod on this daemon's node. The pod's own telemetry uses
     // these two attributes too, so one query finds both the pod's telemetry and its flows.
     let (namespace, pod) =
-        if record.reporter == "source" { (from_namespace, from_pod) } else { (to_namespace, to_pod) };
+        if record.reporter == Reporter::Source.code() { (from_namespace, from_pod) } else { (to_namespace, to_pod) };
     let known = |value: Option<&str>| value.map(text);
     let number = |value: u64| Some(Value::IntValue(i64::try_from(value).unwrap_or(i64::MAX)));
     let failure = record.failure.as_deref();

@@ -1,11 +1,34 @@
 //! The public codes of the engine's enums.
 
-use super::PublicCode;
 use tracer_engine::record::{
     DataplaneMode, EvidenceKind, FlowOutcome, LegKind, Reporter, ResetBy, SeenFrom, Traffic, UnknownReason,
     VerdictScope,
 };
 use tracer_istio::mesh::facts::Kind;
+
+/// The text that stands for a value in the public JSON, such as `timed-out`. This trait is for engine types that have
+/// no `code` method of their own. Each `match` is exhaustive, so a new value without a code breaks the build.
+pub trait PublicCode {
+    fn code(self) -> &'static str;
+}
+
+/// The owner of an address that is no pod's, as a value of `pod_unknown`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OwnerKind {
+    Service,
+    Node,
+    External,
+}
+
+impl PublicCode for OwnerKind {
+    fn code(self) -> &'static str {
+        match self {
+            Self::Service => "service",
+            Self::Node => "node",
+            Self::External => "external",
+        }
+    }
+}
 
 impl PublicCode for Reporter {
     fn code(self) -> &'static str {
