@@ -56,7 +56,7 @@ impl Address {
             ports,
             has_unknown_port,
             path,
-            is_resolved: ["dns+", "dnssrv+", "dnssrvnoa+"].iter().any(|prefix| word.starts_with(prefix)),
+            is_resolved: ["dns+", "dnssrv+"].iter().any(|prefix| word.starts_with(prefix)),
             port_name: port_name.map(|name| name.trim_start_matches('_').to_owned()),
         })
     }
@@ -71,7 +71,11 @@ impl Address {
     }
 
     pub(crate) fn has_scheme_or_port(&self) -> bool {
-        !self.scheme.is_empty() || !self.ports.is_empty() || self.has_unknown_port || self.is_resolved
+        !self.scheme.is_empty()
+            || !self.ports.is_empty()
+            || self.has_unknown_port
+            || self.is_resolved
+            || self.port_name.is_some()
     }
 
     /// Returns the ports of the word, or else the default port of its scheme.
