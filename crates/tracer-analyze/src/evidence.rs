@@ -115,7 +115,7 @@ impl<'e> Evidence<'e> {
         let name = workload.and_then(|own| own.ports.iter().find(|own| own.number == port)).map_or("", |own| own.name);
         let usual = table.find_usual(port, FirstBytes::ServerFirst);
         let by_both = || {
-            let mut words = usual?.ports.iter().flat_map(|own| &own.words);
+            let mut words = usual?.ports.iter().filter(|row| !row.unchecked).flat_map(|row| &row.words);
             words.any(|word| name.contains(word)).then_some(FirstBytes::ServerFirst)
         };
         let by_service = || {
