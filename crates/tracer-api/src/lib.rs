@@ -61,7 +61,7 @@ pub use socket::{
     Backlog, DaemonVersion, EventCount, ExportStatus, FactsStatus, Hook, IstioVersion, KubernetesEventCounts,
     MemoryUsage, NameQuery, ObserveRequest, PodPlaces, RecordCounts, Refusal, Request, SearchTexts, Status, Versions,
 };
-pub use step::Step;
+pub use step::{SplitBackend, Step, StepRoute};
 pub use survey::{HostRoute, PathChange, PathObject, PathSurvey, RouteFault, SurveyQuery, SurveyedService};
 pub use why::{Example, FailureTrack, ObserveConclusion, Problem, ProblemState, WhyAnswer};
 

@@ -23,7 +23,7 @@ use crate::verdict::{Basis, CandidateReason, Cause, Causes, Class, Reason, Secur
 use crate::walk;
 use crate::walk::outcome::{
     Call, CallSource, Caveat, ClientBytes, Component, EnvoyCluster, GatewayPassage, Hop, HopBytes, HopTarget,
-    MaybeKnown, Outcome, Step,
+    MaybeKnown, Outcome, RouteResult, Step,
 };
 use std::net::IpAddr;
 
@@ -257,6 +257,12 @@ pub fn merge_outcomes(
                     known.security = Security::Unknown;
                 }
                 known.status = known.status.filter(|_| known.status == outcome.path.proxy_answers);
+                let is_split = |step: &Step| matches!(step.route.as_deref(), Some(RouteResult::Split(_)));
+                if let (Some(hop), Some(other)) = (&mut known.hop, &outcome.path.hop)
+                    && outcome.steps.iter().any(is_split)
+                {
+                    hop.merge(NextHop::new(index, other, as_of));
+                }
                 // The routes of a gateway may split the calls among several backends.
                 for ((_, hop), other) in known.gateways.iter_mut().zip(&outcome.gateways) {
                     hop.iter_mut().zip(next_hop(other)).for_each(|(hop, other)| hop.merge(other));

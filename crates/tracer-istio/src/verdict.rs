@@ -241,6 +241,9 @@ codes! {
         RouteNotExported = "route-not-exported",
         ConnectionReused = "connection-reused",
         HttpsRedirect = "https-redirect",
+        RouteInvalid = "route-invalid",
+        CorsPreflight = "cors-preflight",
+        OriginNotAllowed = "origin-not-allowed",
         BackendNotGranted = "backend-not-granted",
         EgressWithoutAddress = "egress-without-address",
     }
@@ -321,5 +324,49 @@ impl Verdict {
             (None, _) if self.class == Class::Rejected => rejected_text(),
             (None, _) => undetermined_text(),
         }
+    }
+}
+
+impl Cause {
+    /// Returns whether the facts alone can lead to this cause, if they can lead to its reason.
+    pub const fn is_predictable(self) -> bool {
+        use Cause as C;
+        !matches!(
+            self,
+            C::OutliersEjected
+                | C::EndpointUnresolved
+                | C::HostUnknown
+                | C::ConnectionTooOld
+                | C::MtlsNotPushed
+                | C::InitContainer
+                | C::RedirectionLost
+        ) && !self.needs_request()
+    }
+
+    /// Returns whether this cause lies in a part of the request that no record has. The simulation of an observed call
+    /// cannot repeat it, and no change of a route repairs it.
+    pub const fn needs_request(self) -> bool {
+        use Cause as C;
+        matches!(
+            self,
+            C::InvalidRequest
+                | C::Http10
+                | C::TokenExpired
+                | C::TokenNotYetValid
+                | C::TokenMissing
+                | C::TokenMalformed
+                | C::IssuerUnknown
+                | C::AudienceRefused
+                | C::SignatureUnverified
+                | C::ExternalService
+        )
+    }
+
+    /// Returns whether a call with this cause fails although no route of the mesh is at fault.
+    pub const fn has_working_route(self) -> bool {
+        matches!(
+            self,
+            Cause::OutliersEjected | Cause::EndpointUnresolved | Cause::ProxyOutOfDate | Cause::ConntrackFull
+        )
     }
 }

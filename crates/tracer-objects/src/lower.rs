@@ -17,6 +17,7 @@ mod managed_by;
 mod marks;
 mod network_policy;
 mod pod;
+mod route_effects;
 mod security;
 mod values;
 

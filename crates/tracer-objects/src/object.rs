@@ -17,6 +17,7 @@ mod limits;
 mod network_policy;
 mod protobuf;
 mod repair;
+mod route_effects;
 
 pub use config_map::*;
 pub use environment::ContainerEnvironment;
@@ -29,6 +30,7 @@ pub use kubernetes::*;
 pub use limits::*;
 pub use network_policy::*;
 pub use protobuf::{ProtobufList, ProtobufMessage, ResponseContent};
+pub use route_effects::*;
 
 pub(crate) use decode::TOO_LARGE;
 

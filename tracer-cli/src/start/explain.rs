@@ -96,15 +96,15 @@ pub(super) fn run_explain(mut args: ExplainArgs, global: &GlobalArgs) -> Result<
     explain_call(&mut explainer, &question, format, &guard, out)
 }
 
-/// Fails if a flag describes what the client sends, and neither `--send` nor a URL names the protocol.
+/// Fails if a flag describes the client's first bytes, and neither `--send` nor a URL names the protocol. A path, a
+/// method and headers need none: they apply wherever the answer assumes HTTP.
 fn require_protocol(args: &ExplainArgs) -> Result<(), CommandError> {
-    let ExplainArgs { to, send, host, path, method, header, sni, alpn, .. } = args;
-    let has_details =
-        [host, path, method, sni].iter().any(|value| value.is_some()) || !header.is_empty() || !alpn.is_empty();
+    let ExplainArgs { to, send, host, sni, alpn, .. } = args;
+    let has_details = host.is_some() || sni.is_some() || !alpn.is_empty();
     let has_no_scheme = to.as_ref().and_then(|to| to.parse::<Destination>().ok()).is_some_and(|to| to.send().is_none());
     if has_details && send.is_none() && has_no_scheme && args.from.is_some() {
         return Err(CommandError::input(anyhow!(
-            "--host, --path, --method, --header, --sni and --alpn need a protocol; add --send <WHAT>, or use a URL with --to"
+            "--host, --sni and --alpn need a protocol; add --send <WHAT>, or use a URL with --to"
         )));
     }
     Ok(())

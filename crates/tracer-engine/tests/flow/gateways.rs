@@ -59,7 +59,7 @@ fn cluster_with_routes(protocol: &str) -> Cluster {
         route,
         response,
         abort: None,
-        rewrites: false,
+        effects: None,
         timeouts: RouteTimeouts::default(),
         delegate: None,
     };

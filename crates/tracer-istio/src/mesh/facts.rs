@@ -17,6 +17,7 @@ mod lifecycle;
 mod limits;
 mod managed_by;
 mod network_policy;
+mod route_effects;
 mod security;
 
 pub use control_plane::{
@@ -57,6 +58,7 @@ pub use managed_by::Manager;
 pub use network_policy::{
     NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, PluginPolicy, PolicyDirection, PolicySubject, PortSelection,
 };
+pub use route_effects::{CorsRule, PathChange, RedirectPort, RouteEffects, UrlChange};
 pub use security::{
     Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, JwtRule, MtlsMode,
     PeerAuthentication, PolicyTarget, RequestAuthentication,

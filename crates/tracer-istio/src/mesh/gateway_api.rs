@@ -221,7 +221,7 @@ fn convert_http_rules<'r>(
             route: if has_weight { convert_backends(&rule.backends, domain) } else { Vec::new() },
             response: rule.redirect.or((!has_weight).then_some(NO_WEIGHT_STATUS)),
             abort: None,
-            rewrites: rule.rewrites,
+            effects: rule.effects.clone(),
             timeouts: rule.timeouts.clone(),
             delegate: None,
         };
@@ -280,7 +280,7 @@ fn convert_backends(backends: &[RouteBackend], domain: &ClusterDomain) -> Vec<Ro
     let convert = |backend: &RouteBackend| RouteDestination {
         host: match &backend.host {
             BackendHost::Service(key) => domain.service_host(key),
-            BackendHost::Hostname(host) => host.clone(),
+            BackendHost::Hostname(host) | BackendHost::Unsimulated(host) => host.clone(),
             BackendHost::Unsupported => "".into(),
         },
         port: Some(backend.port),

@@ -1,5 +1,7 @@
 //! The head of an HTTP request, and the conditions that routes compare with it.
 
+pub mod effects;
+
 use super::facts::StringMatch;
 use crate::net::Name;
 use regex::{Regex, RegexBuilder};

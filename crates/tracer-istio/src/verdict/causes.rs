@@ -3,50 +3,6 @@
 use super::texts::{VerdictText, verdict_text};
 use super::{Cause, Reason};
 
-impl Cause {
-    /// Returns whether the facts alone can lead to this cause, if they can lead to its reason.
-    pub const fn is_predictable(self) -> bool {
-        use Cause as C;
-        !matches!(
-            self,
-            C::OutliersEjected
-                | C::EndpointUnresolved
-                | C::HostUnknown
-                | C::ConnectionTooOld
-                | C::MtlsNotPushed
-                | C::InitContainer
-                | C::RedirectionLost
-        ) && !self.needs_request()
-    }
-
-    /// Returns whether this cause lies in a part of the request that no record has. The simulation of an observed call
-    /// cannot repeat it, and no change of a route repairs it.
-    pub const fn needs_request(self) -> bool {
-        use Cause as C;
-        matches!(
-            self,
-            C::InvalidRequest
-                | C::Http10
-                | C::TokenExpired
-                | C::TokenNotYetValid
-                | C::TokenMissing
-                | C::TokenMalformed
-                | C::IssuerUnknown
-                | C::AudienceRefused
-                | C::SignatureUnverified
-                | C::ExternalService
-        )
-    }
-
-    /// Returns whether a call with this cause fails although no route of the mesh is at fault.
-    pub const fn has_working_route(self) -> bool {
-        matches!(
-            self,
-            Cause::OutliersEjected | Cause::EndpointUnresolved | Cause::ProxyOutOfDate | Cause::ConntrackFull
-        )
-    }
-}
-
 /// Builds a table from rows of the form `Reason | ... / Cause: "explanation" "remedy" FixGoal,`. The goal is optional.
 macro_rules! cause_texts {
     ($($($reason:ident)|+ / $cause:ident: $explanation:literal $remedy:literal $($goal:ident)?,)*) => {
@@ -568,6 +524,15 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
     GatewayUnknownHost / ConnectionReused:
         "The request came on a TLS connection for another host, whose server lacks this Host; browsers reuse connections like this if two servers share a certificate."
         "Put all hosts of the certificate into one server, or give each server a certificate of its own.",
+    GatewayNotListening | GatewayHandshakeFailed | GatewayUnknownHost / RouteInvalid:
+        "A route has this host and names the Gateway, but istiod ignores it because of an invalid rule."
+        "Correct that rule; a backend needs a `port`, and the `name` of its Service without dots, with `namespace` as a field of its own.",
+    AnsweredByRoute / CorsPreflight:
+        "The route's CORS policy allows this origin, so the proxy answered the preflight with 200, and the backend never got it."
+        "Check that the policy lists the method and the headers of the request that follows, because the browser compares them.",
+    AnsweredByRoute / OriginNotAllowed:
+        "The route's CORS policy lacks this origin, so the proxy answered the preflight without allowing it, and a browser sends no request."
+        "If pages of this origin may call the route, add the origin to `allowOrigins`.",
     AnsweredByRoute / HttpsRedirect:
         "The gateway's server has `httpsRedirect`, so the gateway answered plain HTTP with 301."
         "Call the HTTPS port; if a load balancer ends the TLS and sends plain HTTP to this server, the redirect is a loop, and belongs on the load balancer.",

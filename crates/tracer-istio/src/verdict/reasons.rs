@@ -266,7 +266,7 @@ reasons! {
         log "The proxy that answered: `403 - upgrade_failed`.",
         confirm [CLIENT_LOG, SERVER_LOG];
     GrpcOverHttp1 = "grpc-over-http1": Rejected, Request, Predicted, alerts [Rejected], traits []
-        "The port is declared as `http`, so a proxy forwards the gRPC call as HTTP/1.1, but a gRPC server needs HTTP/2."
+        "The port is not declared as gRPC or HTTP/2, so a proxy forwards the gRPC call as HTTP/1.1, but a gRPC server needs HTTP/2."
         "Set the port's `appProtocol` to `grpc`, which has priority over the port's name; if the port also serves HTTP/1.1, set `connectionPool.http.useClientProtocol` in a DestinationRule instead."
         log "The last proxy before the server: `502 UPE upstream_reset_before_response_started{protocol_error}`, or `503 UC`.",
         confirm [CLUSTERS, DESCRIBE];
@@ -366,8 +366,8 @@ reasons! {
         log "Gateway: many lines for one request, on the cluster of the gateway's own Service.",
         confirm ["istioctl proxy-config routes SERVER -o json   # the cluster of the host's route"];
     Blackhole = "blackhole": Rejected, Configuration, Predicted, alerts [Rejected], traits []
-        "The client's proxy closed the connection, either because no route matches this address under REGISTRY_ONLY, or because the client called the proxy's own port 15001."
-        "Declare the destination in a Service or ServiceEntry that the client can see, or set ALLOW_ANY in the client's `Sidecar`, which lets its pods call every address; if the port is 15001, use another port."
+        "The client's proxy closed the connection, either because no route matches this address under REGISTRY_ONLY, or because the client called the proxy's own port 15001; the server's proxy does the same for its port 15006."
+        "Declare the destination in a Service or ServiceEntry that the client can see, or set ALLOW_ANY in the client's `Sidecar`, which lets its pods call every address; if the port is 15001 or 15006, use another port."
         log "Source: `0 UH` (TCP) on `BlackHoleCluster`.",
         confirm [LISTENER, OUTBOUND_POLICY, SLICES], fix Delivered;
     NoPayload = "no-payload": Undetermined, Runtime, Observed, alerts [], traits [OutsideIstio]

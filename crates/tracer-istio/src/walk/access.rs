@@ -76,9 +76,19 @@ pub(super) fn check<'a, T: Trace>(
         let unknown_token = if has_sidecar && is_http { first_with_rules() } else { None };
         return AccessCheck { doubts, unknown_token, ..AccessCheck::default() };
     }
-    let head = context.call.request.as_deref().filter(|_| !path.decisions.rewrites());
+    let forwarded = path.decisions.forwarded.as_deref();
+    let readable = forwarded.filter(|request| {
+        !policies.iter().any(|policy| request.hides_header_from(policy))
+            && !authentications().flat_map(|policy| &policy.rules).any(|rule| request.hides_token_from(rule))
+    });
+    let head = if path.decisions.rewrites() {
+        readable.map(|request| &*request.head)
+    } else {
+        context.call.request.as_deref()
+    };
     let kept_method = context.call.request.as_deref().map(|head| &*head.method);
-    let token = match head {
+    // A rewrite keeps the query, so the tokens are those of the client's request.
+    let token = match head.and(context.call.request.as_deref()) {
         _ if !is_http => TokenCheck::None,
         Some(head) => request_authentication::check_tokens(authentications(), head),
         // A route that rewrites the request may add, replace or remove a token.
@@ -86,7 +96,7 @@ pub(super) fn check<'a, T: Trace>(
     };
     let host = match &path.sends {
         ClientBytes::Http { host: MaybeKnown::Known(Some(host)), .. } if !path.decisions.rewrites() => Some(&**host),
-        _ => None,
+        _ => forwarded.and_then(|request| request.host.as_deref()),
     };
     let request = AccessRequest {
         peer: find_peer(context, endpoint.encryption),

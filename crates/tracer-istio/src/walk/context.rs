@@ -2,7 +2,8 @@
 //! sequence of Istio's decisions for the call.
 
 use super::outcome::{
-    ArrivalEnd, Call, CallSource, Caveat, ClientBytes, Component, DestinationArrival, EnvoyCluster, Routing, Step,
+    ArrivalEnd, Call, CallSource, Caveat, ClientBytes, Component, DestinationArrival, EnvoyCluster, RouteResult,
+    Routing, Step,
 };
 use crate::gap::GapKind;
 use crate::mesh::extensions::UsedRoutes;
@@ -15,6 +16,7 @@ use crate::mesh::path::normalize_path;
 use crate::mesh::peer_authentication::EffectiveMtlsMode;
 use crate::mesh::registry::{RegistryPort, RegistryService};
 use crate::mesh::request::RequestHead;
+use crate::mesh::request::effects::ForwardedRequest;
 use crate::mesh::xds::client_tls::{ClientTlsChoice, HopEncryption};
 use crate::mesh::xds::cluster::{ClusterSni, OutboundCluster};
 use crate::mesh::xds::inbound::InboundPort;
@@ -92,6 +94,8 @@ pub(super) struct SourceDecisions<'a> {
     pub(super) route: Option<&'a HttpRoute>,
     /// The field of `routes` that forwards or ends the call.
     pub(super) decided_by: Option<ObjectField>,
+    /// The request that the backend gets, if `route` changes it in a known way.
+    pub(super) forwarded: Option<Arc<ForwardedRequest>>,
     /// Envoy's names for the route configuration and the virtual host that a request uses. They are needed to decide
     /// whether an EnvoyFilter or WasmPlugin affects the call, and are recorded only if such an object exists.
     pub(super) route_configuration: Option<UsedRoutes>,
@@ -294,6 +298,7 @@ impl<'a, T: Trace> SourcePath<'a, T> {
                 routes: None,
                 route: None,
                 decided_by: None,
+                forwarded: None,
                 route_configuration: None,
                 cluster: None,
                 by_outbound_policy: false,
@@ -315,13 +320,14 @@ impl SourceDecisions<'_> {
         Routing {
             cluster: self.cluster.as_ref().map(ChosenCluster::envoy_cluster),
             decided_by: self.decided_by.clone(),
+            forwarded: self.forwarded.clone(),
             timeouts: self.route.map(|route| route.timeouts.clone()).unwrap_or_default(),
         }
     }
 
     /// Returns whether the route changes the request.
     pub(super) fn rewrites(&self) -> bool {
-        self.route.is_some_and(|route| route.rewrites)
+        self.route.and_then(|route| route.effects.as_ref()).is_some_and(|effects| effects.changes_request())
     }
 }
 
@@ -365,6 +371,8 @@ pub(super) trait Trace: Clone + Default {
     fn add_step<B: Display>(&mut self, at: Component, decision: impl FnOnce() -> String, because: impl FnOnce() -> B);
     /// Sets the object of the last step, if there is one.
     fn set_object(&mut self, object: &dyn Fn() -> Option<ObjectField>);
+    /// Sets what the route of the last step does.
+    fn set_route(&mut self, _: &dyn Fn() -> RouteResult) {}
     fn into_steps(self) -> Vec<Step>;
 
     /// Adds a step that a field of an object decides.
@@ -399,6 +407,12 @@ impl Trace for RecordedSteps {
     fn set_object(&mut self, object: &dyn Fn() -> Option<ObjectField>) {
         if let (Some(step), Some(object)) = (self.0.last_mut(), object()) {
             step.object = Some(object);
+        }
+    }
+
+    fn set_route(&mut self, result: &dyn Fn() -> RouteResult) {
+        if let Some(step) = self.0.last_mut() {
+            step.route = Some(Box::new(result()));
         }
     }
 

@@ -4,9 +4,10 @@ mod caveat;
 
 pub use caveat::Caveat;
 
-use crate::mesh::facts::{ObjectKey, RouteTimeouts, ServerTlsMode};
+use crate::mesh::facts::{ObjectKey, RouteDestination, RouteTimeouts, ServerTlsMode};
 use crate::mesh::gateway::{ObjectField, RouteSummary};
 use crate::mesh::request::RequestHead;
+use crate::mesh::request::effects::RewrittenRequest;
 use crate::mesh::xds::routes::is_valid_authority;
 use crate::net::{Endpoint, Name};
 use crate::verdict::{Causes, Reason, Security, Symptom};
@@ -165,6 +166,8 @@ pub struct Routing {
     /// The chosen cluster. Unlike [`Hop::cluster`], it is also set for a waypoint and for a cluster without endpoints.
     pub cluster: Option<EnvoyCluster>,
     pub timeouts: RouteTimeouts,
+    /// The request that the backend gets, if the route changes it in a known way.
+    pub forwarded: Option<Arc<RewrittenRequest>>,
     /// The field of a route that forwards or ends the call.
     pub decided_by: Option<ObjectField>,
 }
@@ -294,12 +297,24 @@ pub struct Step {
     pub because: String,
     /// The route, the server or the denying policy that `because` names.
     pub object: Option<ObjectField>,
+    pub route: Option<Box<RouteResult>>,
+}
+
+/// What a route does besides sending the request unchanged to one backend.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RouteResult {
+    /// The destinations that get a share of the calls.
+    Split(Vec<RouteDestination>),
+    /// The `Location` of the answer.
+    Redirect(String),
+    /// The parts of the request that change.
+    Rewrite { host: Option<Name>, path: Option<Name> },
 }
 
 impl Step {
     /// Creates a step without an object.
     pub fn new(at: Component, decision: String, because: String) -> Self {
-        Self { at, decision, because, object: None }
+        Self { at, decision, because, object: None, route: None }
     }
 }
 

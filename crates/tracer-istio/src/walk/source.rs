@@ -356,7 +356,7 @@ impl<'a> SourceProxy<'_, 'a> {
         };
         for route in routes::find_possible_routes(&self.scope, routes, &request) {
             let mut path = path.clone();
-            match route::take_http_route(self.context, &mut path, routes, route) {
+            match route::take_http_route(self.context, &mut path, &request, routes, route) {
                 Ok(destination) => match self.find_cluster(destination, routes, false) {
                     Some(cluster) => {
                         self.connect_to_cluster(path, &cluster, self.http_reason(&cluster, own_listener), out)

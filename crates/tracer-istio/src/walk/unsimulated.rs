@@ -2,7 +2,7 @@
 //! A rejection that one of them can prevent gets a [`Caveat::Unsimulated`].
 
 use super::context::{CallContext, HopEndpoint, SourceCapture, SourcePath, Trace, VisibleTarget};
-use super::outcome::{CallSource, Caveat, Outcome, Outcomes};
+use super::outcome::{CallSource, Caveat, ClientBytes, Outcome, Outcomes};
 use super::{ambient, gateway, hop};
 use crate::gap::GapKind;
 use crate::mesh::enrolment;
@@ -42,6 +42,7 @@ pub(super) fn add_caveats<'a, T: Trace>(
         withheld(Kind::ProxyConfig, has_envoy),
         unready_ztunnel(context, endpoints),
         routes_past_limit(context, path),
+        dropped_trailers(context, path).filter(|_| reason.class() != Class::Rejected),
     ];
     for caveat in caveats.into_iter().flatten() {
         if !path.caveats.contains(&caveat) {
@@ -63,6 +64,15 @@ fn unready_ztunnel(context: &CallContext<'_>, endpoints: &[&HopEndpoint<'_>]) ->
         GapKind::Unsimulated,
         format!("the call fails if ztunnel does not serve its pods. {}", state.trim_end_matches('.')),
     ))
+}
+
+/// Returns a note if a request over HTTP/1.1 announces or accepts trailers. istiod never sets `enable_trailers`.
+fn dropped_trailers<T>(context: &CallContext<'_>, path: &SourcePath<'_, T>) -> Option<Caveat> {
+    let is_read = path.decisions.took_http_chain && matches!(path.sends, ClientBytes::Http { http2: false, .. });
+    let head = context.call.request.as_ref().filter(|_| is_read)?;
+    head.header("te").filter(|codings| codings.to_ascii_lowercase().contains("trailers")).or(head.header("trailer"))?;
+    let text = "the proxy drops trailers over HTTP/1.1; use HTTP/2, or set enable_trailers with an EnvoyFilter";
+    Some(Caveat::Note(GapKind::Server, text.to_owned()))
 }
 
 fn routes_past_limit<'a, T>(context: &CallContext<'a>, path: &SourcePath<'a, T>) -> Option<Caveat> {

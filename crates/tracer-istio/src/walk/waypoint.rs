@@ -103,7 +103,12 @@ pub(super) fn simulate_from_gateway<'a, T: Trace>(
     };
     let mut call = Call { to: Endpoint::new(address.addr(), port), ..context.call.clone() };
     let Some(waypoint) = waypoint::find_gateway_waypoint(context.index, service) else { return true };
-    if path.decisions.rewrites() && call.request.take().is_some() {
+    let forwarded = path.decisions.forwarded.as_ref();
+    if let Some(known) =
+        forwarded.filter(|new| new.changed_headers.is_empty() && new.host.as_deref() == path.sends.host())
+    {
+        call.request = Some(Arc::clone(&known.head));
+    } else if path.decisions.rewrites() && call.request.take().is_some() {
         call.circumstances.any_request = true;
     }
     let (to, destination) = (call.to, AddressOwner::Service(service));

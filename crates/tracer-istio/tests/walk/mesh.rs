@@ -367,7 +367,7 @@ pub(crate) fn route(destination: RouteDestination) -> HttpRoute {
         matches: Vec::new(),
         route: vec![destination],
         response: None,
-        rewrites: false,
+        effects: None,
         timeouts: RouteTimeouts::default(),
         delegate: None,
     }

@@ -4,8 +4,8 @@ use crate::mesh::{Mesh, app_label, authorization, call, destination, http, key, 
 use proptest::prelude::*;
 use tracer_istio::mesh::facts::{
     Attribute, AttributeMatch, AuthorizationAction, Delta, ExportTo, Fact, GatewayHttpRule, GatewayRoute,
-    GatewayRouteRules, HttpMatch, HttpRoute, Kind, MtlsMode, RouteDestination, RouteParent, RouteParentKind,
-    ServiceKind, StringMatch, Timestamp, VirtualService,
+    GatewayRouteRules, HttpMatch, HttpRoute, Kind, MtlsMode, RouteDestination, RouteEffects, RouteParent,
+    RouteParentKind, ServiceKind, StringMatch, Timestamp, VirtualService,
 };
 use tracer_istio::mesh::request::RequestHead;
 use tracer_istio::net::Ktime;
@@ -393,7 +393,8 @@ fn a_delegate_inherits_the_rewrite_of_the_root() {
             leaf.http = vec![route(destination("es.app.svc.cluster.local", None))];
         });
         mesh.virtual_service("app/root", &["web"], |root| {
-            root.http = vec![HttpRoute { rewrites, ..delegate_route("other/leaf") }];
+            let effects = RouteEffects { is_opaque: rewrites, ..RouteEffects::default() }.into_shared();
+            root.http = vec![HttpRoute { effects, ..delegate_route("other/leaf") }];
         });
         let request = RequestHead { path: "/a/b".into(), ..RequestHead::default() };
         let call = Call { request: Some(request.into()), ..call("app/client", "10.96.0.1:9200", http("web")) };

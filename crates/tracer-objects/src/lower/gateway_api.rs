@@ -6,11 +6,12 @@
 
 use super::limits::lower_route_timeout;
 use super::managed_by::find_manager;
+use super::route_effects::add_filter;
 use super::values::{ValueParser, to_name, to_names, to_object_key, to_optional_name, to_pattern};
 use crate::object::{self, BackendReference, GATEWAY_API, Metadata, ParentReference, RouteFilter, ValueMatch};
 use tracer_istio::mesh::facts::{
     BackendHost, GatewayHttpRule, GatewayParent, GatewayRoute, GatewayRouteRules, HttpMatch, ObjectKey, RouteBackend,
-    RouteParent, RouteParentKind, RouteTimeouts, StringMatch,
+    RouteEffects, RouteParent, RouteParentKind, RouteTimeouts, StringMatch,
 };
 use tracer_istio::net::Name;
 
@@ -18,6 +19,9 @@ const ISTIO_GROUP: &str = "networking.istio.io";
 
 /// The value of `UnreadValue::why` for the rules of a route that istiod ignores.
 pub(crate) const ROUTE_IGNORED: &str = "has an unsupported filter, match or backend, so the route is ignored";
+
+/// A lowered part of a rule, or else a description of what istiod rejects in it.
+type RuleResult<T> = Result<T, String>;
 
 pub(super) fn lower_http_route(route: &object::HTTPRoute, values: &mut ValueParser) -> Option<GatewayRoute> {
     let object::HTTPRoute { metadata, spec } = route;
@@ -30,11 +34,11 @@ pub(super) fn lower_http_route(route: &object::HTTPRoute, values: &mut ValuePars
             let object::HttpRouteRule { matches, filters, backend_refs, timeouts: _, retry: _ } = rule;
             let default = [object::HttpRouteMatch::default()];
             let matches = if matches.is_empty() { &default[..] } else { matches };
-            let matches = matches.iter().map(lower_http_match).collect::<Option<_>>()?;
+            let matches = matches.iter().map(lower_http_match).collect::<Option<_>>().ok_or("a match")?;
             let lowered = lower_http_rule(matches, filters, backend_refs, &metadata.namespace)?;
-            Some(GatewayHttpRule { timeouts: lower_timeouts(rule, at, metadata), ..lowered })
+            Ok(GatewayHttpRule { timeouts: lower_timeouts(rule, at, metadata), ..lowered })
         });
-        rules.collect::<Option<_>>().map(GatewayRouteRules::Http)
+        rules.collect::<RuleResult<_>>().map(GatewayRouteRules::Http)
     })
 }
 
@@ -57,10 +61,10 @@ pub(super) fn lower_grpc_route(route: &object::GRPCRoute, values: &mut ValuePars
     lower_route(metadata, &spec.parent_refs, &spec.hostnames, values, || {
         let rules = spec.rules.iter().map(|rule| {
             let object::GrpcRouteRule { matches, filters, backend_refs } = rule;
-            let matches = matches.iter().map(lower_grpc_match).collect::<Option<_>>()?;
+            let matches = matches.iter().map(lower_grpc_match).collect::<Option<_>>().ok_or("a match")?;
             lower_http_rule(matches, filters, backend_refs, &metadata.namespace)
         });
-        rules.collect::<Option<_>>().map(GatewayRouteRules::Http)
+        rules.collect::<RuleResult<_>>().map(GatewayRouteRules::Http)
     })
 }
 
@@ -80,14 +84,14 @@ pub(super) fn lower_tls_route(route: &object::TLSRoute, values: &mut ValueParser
 
 /// Returns `None` if none of the parents is a Gateway, a Service or a ServiceEntry.
 ///
-/// The closure `rules` returns `None` if a rule is invalid. The route then becomes a fact without rules, so that
+/// The closure `rules` fails if a rule is invalid. The route then becomes a fact without rules, so that
 /// `explain` can still name the route in a caveat.
 fn lower_route(
     metadata: &Metadata,
     parents: &[ParentReference],
     hostnames: &[String],
     values: &mut ValueParser,
-    rules: impl FnOnce() -> Option<GatewayRouteRules>,
+    rules: impl FnOnce() -> RuleResult<GatewayRouteRules>,
 ) -> Option<GatewayRoute> {
     let numbered = parents.iter().enumerate();
     let gateways: Vec<_> =
@@ -97,8 +101,8 @@ fn lower_route(
         return None;
     }
     let created = values.parse_creation_time(metadata);
-    let rules = rules().unwrap_or_else(|| {
-        values.add_unread("spec.rules", "", ROUTE_IGNORED);
+    let rules = rules().unwrap_or_else(|part| {
+        values.add_unread("spec.rules", &part, ROUTE_IGNORED);
         GatewayRouteRules::Http(Vec::new())
     });
     Some(GatewayRoute {
@@ -136,24 +140,25 @@ fn lower_parent(parent: &ParentReference, route_namespace: &str) -> Option<Route
     Some(RouteParent { kind, key, port: port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0) })
 }
 
-/// Returns `None` if the rule has a filter or backend that istiod rejects.
+/// Fails if the rule has a filter or backend that istiod rejects.
 fn lower_http_rule(
     matches: Vec<HttpMatch>,
     filters: &[RouteFilter],
     backends: &[BackendReference],
     namespace: &str,
-) -> Option<GatewayHttpRule> {
+) -> RuleResult<GatewayHttpRule> {
     let mut rule = GatewayHttpRule { matches, ..GatewayHttpRule::default() };
+    let mut effects = RouteEffects::default();
     for filter in filters {
+        add_filter(&mut effects, filter);
         match &*filter.r#type {
-            "RequestHeaderModifier" | "URLRewrite" => rule.rewrites = true,
             "RequestRedirect" => {
                 let status = filter.request_redirect.as_ref().and_then(|redirect| redirect.status_code);
                 // The API server fills in the default status 302, but an object from a manifest may still lack it.
                 rule.redirect = Some(status.and_then(|status| u16::try_from(status).ok()).unwrap_or(302));
             }
-            "ResponseHeaderModifier" | "RequestMirror" | "CORS" => {}
-            _ => return None,
+            "ResponseHeaderModifier" | "RequestMirror" | "CORS" | "RequestHeaderModifier" | "URLRewrite" => {}
+            other => return Err(format!("the filter {other}")),
         }
     }
     // istiod ignores backends with the weight 0, so their filters do not matter (`buildHTTPDestination` and
@@ -161,41 +166,50 @@ fn lower_http_rule(
     let used = backends.iter().filter(|backend| backend.weight != Some(0));
     for filter in used.flat_map(|backend| &backend.filters) {
         match &*filter.r#type {
-            "RequestHeaderModifier" => rule.rewrites = true,
+            "RequestHeaderModifier" => add_filter(&mut effects, filter),
             "ResponseHeaderModifier" => {}
-            _ => return None,
+            other => return Err(format!("the filter {other} on a backend")),
         }
     }
     rule.backends = lower_backends(backends, namespace)?;
-    Some(rule)
+    rule.effects = effects.into_shared();
+    Ok(rule)
 }
 
-fn lower_stream_rules(rules: &[object::StreamRule], namespace: &str) -> Option<Vec<Vec<RouteBackend>>> {
+fn lower_stream_rules(rules: &[object::StreamRule], namespace: &str) -> RuleResult<Vec<Vec<RouteBackend>>> {
     rules.iter().map(|rule| lower_backends(&rule.backend_refs, namespace)).collect()
 }
 
-fn lower_backends(backends: &[BackendReference], namespace: &str) -> Option<Vec<RouteBackend>> {
+fn lower_backends(backends: &[BackendReference], namespace: &str) -> RuleResult<Vec<RouteBackend>> {
     let lower = |backend: &BackendReference| {
         let weight = u32::try_from(backend.weight.unwrap_or(1)).unwrap_or_default();
         // istiod ignores a backend with the weight 0, even an invalid one (`buildHTTPDestination`).
         if weight == 0 {
-            return Some(RouteBackend { host: BackendHost::Unsupported, port: 0, weight });
+            return Ok(RouteBackend { host: BackendHost::Unsupported, port: 0, weight });
         }
         let host = match (backend.group.as_deref().unwrap_or_default(), backend.kind.as_deref().unwrap_or("Service")) {
-            ("", "Service") if backend.name.contains('.') => return None,
+            ("", "Service") if backend.name.contains('.') => return Err(format!("the Service name {}", backend.name)),
             ("", "Service") => BackendHost::Service(ObjectKey {
                 namespace: to_name(backend.namespace.as_deref().unwrap_or(namespace)),
                 name: to_name(&backend.name),
             }),
-            (ISTIO_GROUP, "Hostname") if backend.namespace.is_some() => return None,
+            (ISTIO_GROUP, "Hostname") if backend.namespace.is_some() => {
+                return Err("a Hostname with a namespace".to_owned());
+            }
             (ISTIO_GROUP, "Hostname") => BackendHost::Hostname(to_name(&backend.name)),
+            (_, kind @ ("InferencePool" | "ServiceImport")) => {
+                BackendHost::Unsimulated(format!("{kind}/{}", to_name(&backend.name)).into())
+            }
             _ => BackendHost::Unsupported,
         };
         let port = match host {
-            BackendHost::Unsupported => 0,
-            BackendHost::Service(_) | BackendHost::Hostname(_) => u16::try_from(backend.port?).ok()?,
+            BackendHost::Unsupported | BackendHost::Unsimulated(_) => 0,
+            BackendHost::Service(_) | BackendHost::Hostname(_) => {
+                let port = backend.port.and_then(|port| u16::try_from(port).ok());
+                port.ok_or_else(|| format!("the backend {} without a port", backend.name))?
+            }
         };
-        Some(RouteBackend { host, port, weight })
+        Ok(RouteBackend { host, port, weight })
     };
     backends.iter().map(lower).collect()
 }

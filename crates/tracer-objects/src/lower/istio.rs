@@ -2,9 +2,9 @@
 
 use super::limits::{lower_pool, lower_route_timeout};
 use super::managed_by::find_manager;
+use super::route_effects::{lower_istio_effects, parse_string_match};
 use super::values::{
-    ValueParser, parse_export_to, to_labels, to_name, to_names, to_object_key, to_optional_name, to_pattern,
-    to_patterns,
+    ValueParser, parse_export_to, to_labels, to_name, to_names, to_object_key, to_optional_name, to_patterns,
 };
 use crate::object;
 use std::collections::BTreeMap;
@@ -308,8 +308,9 @@ fn lower_http_route(
         route,
         redirect,
         direct_response,
-        rewrite,
-        headers,
+        rewrite: _,
+        cors_policy: _,
+        headers: _,
         delegate,
         timeout,
         retries,
@@ -331,9 +332,7 @@ fn lower_http_route(
         route: lower_destinations(route, &field, values),
         response: redirect.or(response),
         abort: fault.abort.as_ref().and_then(lower_abort),
-        rewrites: rewrite.is_some()
-            || headers.is_some()
-            || route.iter().any(|destination| destination.headers.is_some()),
+        effects: lower_istio_effects(http_route).into_shared(),
         timeouts: facts::RouteTimeouts {
             request: lower_timeout(timeout),
             per_try: lower_timeout(&retries.per_try_timeout),
@@ -421,14 +420,6 @@ fn lower_string_match(
         values.add_unread(field, "", "is not exact, prefix or regex");
     }
     known
-}
-
-fn parse_string_match(string_match: &object::StringMatch) -> Option<StringMatch> {
-    let object::StringMatch { exact, prefix, regex } = string_match;
-    let exact = exact.as_deref().map(|text| StringMatch::Exact(to_pattern(text)));
-    let prefix = || prefix.as_deref().map(|text| StringMatch::Prefix(to_pattern(text)));
-    let regex = || regex.as_deref().map(|text| StringMatch::Regex(to_pattern(text)));
-    exact.or_else(prefix).or_else(regex)
 }
 
 fn lower_l4_route(l4_route: &object::L4Route, field: &str, values: &mut ValueParser) -> facts::L4Route {

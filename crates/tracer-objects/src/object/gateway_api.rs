@@ -2,6 +2,7 @@
 
 use super::istio::Present;
 use super::kubernetes::{Metadata, api_structs};
+use super::route_effects::{CorsFilter, HeaderFilter, UrlFilter};
 
 api_structs! {
     HTTPRoute {
@@ -47,10 +48,10 @@ api_structs! {
     }
     RouteFilter {
         r#type: String,
-        request_redirect: Option<RequestRedirect>,
-    }
-    RequestRedirect {
-        status_code: Option<i64>,
+        request_redirect: Option<Box<UrlFilter>>,
+        url_rewrite: Option<Box<UrlFilter>>,
+        request_header_modifier: Option<Box<HeaderFilter>>,
+        cors: Option<CorsFilter>,
     }
     BackendReference {
         group: Option<String>,

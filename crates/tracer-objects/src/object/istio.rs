@@ -2,6 +2,7 @@
 
 use super::kubernetes::{LabelSelector, Metadata, api_structs};
 use super::limits::{ConnectionPool, HttpRetry};
+use super::route_effects::{CorsPolicy, HeaderChanges, HttpRedirect, HttpRewrite, MaybeKept};
 use serde::{Deserialize, Deserializer, Serialize};
 use std::collections::BTreeMap;
 
@@ -143,10 +144,11 @@ api_structs! {
         name: String,
         r#match: Vec<HttpMatch>,
         route: Vec<RouteDestination>,
-        redirect: Option<HttpRedirect>,
+        redirect: Option<Box<HttpRedirect>>,
         direct_response: Option<DirectResponse>,
-        rewrite: Option<Present>,
-        headers: Option<Present>,
+        rewrite: Option<MaybeKept<HttpRewrite>>,
+        cors_policy: Option<Box<CorsPolicy>>,
+        headers: Option<MaybeKept<HeaderChanges>>,
         delegate: Option<Delegate>,
         timeout: String,
         retries: HttpRetry,
@@ -162,9 +164,6 @@ api_structs! {
     }
     Percentage {
         value: f64,
-    }
-    HttpRedirect {
-        redirect_code: i64,
     }
     DirectResponse {
         status: i64,
@@ -208,7 +207,7 @@ api_structs! {
     RouteDestination {
         destination: Destination,
         weight: Option<i64>,
-        headers: Option<Present>,
+        headers: Option<MaybeKept<HeaderChanges>>,
     }
     Destination {
         host: String,

@@ -243,3 +243,20 @@ fn keeps_nothing_of_a_secret_but_its_name() {
         assert_eq!(all.contains("SecretName"), at < 6, "{text}: {all}");
     }
 }
+
+#[test]
+fn stores_no_header_value_and_reads_the_routes_of_older_tapes() {
+    let store = |route: serde_json::Value| {
+        let object = json!({"metadata": {"name": "a", "namespace": "b"}, "spec": {"http": [route]}});
+        serde_json::to_string(&ObjectKind::VirtualService.decode(object).expect("an object")).expect("JSON")
+    };
+    let read = |stored: &str| {
+        let fact = to_fact(&serde_json::from_str(stored).expect("an object"), &IstioInstallation::default());
+        let Some(Fact::VirtualService(service)) = fact else { panic!("{fact:?}") };
+        service.http[0].effects.clone().expect("effects")
+    };
+    let stored = store(json!({"headers": {"request": {"set": {"Authorization": "hunter2"}}}}));
+    assert!(!stored.contains("hunter2") && !read(&stored).is_opaque, "{stored}");
+    assert_eq!(read(&stored).headers, ["authorization"]);
+    assert!(read(&store(json!({"rewrite": true}))).is_opaque);
+}

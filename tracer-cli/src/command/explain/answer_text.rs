@@ -114,7 +114,7 @@ fn write_candidate(label: &str, path: &CandidatePath, out: &mut String) -> fmt::
 }
 
 fn write_steps(first_number: usize, indent: &str, steps: &[Step], out: &mut String) -> fmt::Result {
-    for (number, Step { at, says, because }) in (first_number..).zip(steps) {
+    for (number, Step { at, says, because, route: _ }) in (first_number..).zip(steps) {
         writeln!(out, "  {indent}{number}. {at:<17} {says}  {DIM}[{because}]{DIM:#}")?;
     }
     Ok(())

@@ -45,7 +45,7 @@ pub(super) fn routes(response: Option<u16>, abort: Option<FaultAbort>) -> Fact {
         route: to_web,
         response: None,
         abort: None,
-        rewrites: false,
+        effects: None,
         timeouts,
         delegate: None,
     };

@@ -86,9 +86,15 @@ impl<'a> DeniedCall<'a> {
             };
             (guard, Endpoint::new(*pod.ips.first()?, port), is_http && path.reaches_envoy())
         };
-        let http = match (&outcome.sends, call.request.as_deref()) {
+        let forwarded = outcome.routing.forwarded.as_deref();
+        let head = forwarded.map(|request| &request.head).or(call.request.as_ref());
+        let http = match (&outcome.sends, head) {
             (ClientBytes::Http { host, .. }, Some(head)) if is_http => Some(HttpAccess {
-                authority: if let MaybeKnown::Known(host) = host { host.as_deref() } else { None },
+                authority: match (forwarded, host) {
+                    (Some(request), _) => request.host.as_deref(),
+                    (None, MaybeKnown::Known(host)) => host.as_deref(),
+                    (None, MaybeKnown::Unknown) => None,
+                },
                 head: Some(head),
                 kept_method: None,
                 token: check_tokens(guard.authentications.iter().copied(), head),

@@ -1,7 +1,8 @@
 //! Routes of the Gateway API.
 
-use super::{HttpMatch, Manager, ObjectKey, RouteTimeouts, Timestamp};
+use super::{HttpMatch, Manager, ObjectKey, RouteEffects, RouteTimeouts, Timestamp};
 use crate::net::Name;
+use std::sync::Arc;
 
 /// An HTTPRoute, GRPCRoute, TCPRoute or TLSRoute.
 #[derive(Clone, PartialEq, Debug)]
@@ -76,8 +77,7 @@ pub struct GatewayHttpRule {
     pub backends: Vec<RouteBackend>,
     /// The HTTP status code of the rule's `RequestRedirect` filter.
     pub redirect: Option<u16>,
-    /// The rule changes the Host, the path or headers.
-    pub rewrites: bool,
+    pub effects: Option<Arc<RouteEffects>>,
     pub timeouts: RouteTimeouts,
 }
 
@@ -94,6 +94,8 @@ pub enum BackendHost {
     Service(ObjectKey),
     /// A backend of the kind `Hostname`, which Istio adds to the Gateway API.
     Hostname(Name),
+    /// A backend that Istio supports and that is not simulated, as `KIND/NAME`.
+    Unsimulated(Name),
     /// A kind that Istio does not support as a backend.
     Unsupported,
 }

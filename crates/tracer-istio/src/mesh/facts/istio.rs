@@ -1,10 +1,11 @@
 //! Istio's networking kinds.
 
-use super::WaypointLabels;
 use super::{ConnectionPool, ExportTo, Labels, Manager, ObjectKey, OutboundPolicy, RouteTimeouts, Timestamp};
+use super::{RouteEffects, WaypointLabels};
 use crate::net::Name;
 use ipnet::IpNet;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// The Istio kind `DestinationRule`.
 #[derive(Clone, PartialEq, Debug)]
@@ -185,9 +186,7 @@ pub struct HttpRoute {
     /// The HTTP status code, if the proxy itself answers the request (`redirect`, `directResponse`).
     pub response: Option<u16>,
     pub abort: Option<FaultAbort>,
-    /// The route can change the Host, the path or headers, so the request that arrives at the destination may differ
-    /// from the request that the client sent.
-    pub rewrites: bool,
+    pub effects: Option<Arc<RouteEffects>>,
     pub timeouts: RouteTimeouts,
     /// The VirtualService whose routes replace this route.
     pub delegate: Option<ObjectKey>,
@@ -261,7 +260,7 @@ pub struct L4Match {
 }
 
 /// The destination of a route.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RouteDestination {
     pub host: Name,
     /// If `None`, the route uses the port of the listener. The exception is a `tcp` or `tls` route to a Service with a

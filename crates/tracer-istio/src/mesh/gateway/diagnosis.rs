@@ -311,11 +311,11 @@ pub(crate) fn explain_detachment<'a>(
             let detail = format!("istiod does not show it to the gateway's namespace {}", scope.proxy.key.namespace);
             (Cause::RouteNotExported, own(if routes.is_gateway_api() { "" } else { "spec.exportTo" }), detail)
         }
-        Some(Detachment::Invalid) => (
-            Cause::RouteMissing,
-            own("spec.rules"),
-            "istiod ignores the route, because a rule is not supported".to_owned(),
-        ),
+        Some(Detachment::Invalid) => {
+            let mut unread = scope.index.unread_of(kind, key).into_iter().flat_map(|object| &object.values);
+            let part = unread.find(|value| value.field == "spec.rules").map_or("a rule", |value| &value.value);
+            (Cause::RouteInvalid, own("spec.rules"), format!("istiod does not support {part}"))
+        }
         None if routes.http.is_empty() && !scope.index.delegates_of(key).is_empty() && kind == Kind::VirtualService => {
             let detail = format!(
                 "its delegates give no route: {} must exist, be exported to it, and have no hosts",

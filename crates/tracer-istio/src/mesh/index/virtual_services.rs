@@ -6,8 +6,8 @@ use super::Index;
 use super::gateway_routes::GatewayRoutes;
 use super::maps::{HasCreationTime, NamespaceMap};
 use crate::mesh::facts::{
-    ExportTo, GatewayRoute, HttpMatch, HttpRoute, Kind, ObjectKey, RouteParentKind, StringMatch, Timestamp,
-    VirtualService,
+    ExportTo, GatewayRoute, HttpMatch, HttpRoute, Kind, ObjectKey, RouteEffects, RouteParentKind, StringMatch,
+    Timestamp, VirtualService,
 };
 use crate::mesh::gateway_api::{HostRoutes, ParentKey, RouteObject, convert_for_gateways, convert_routes};
 use crate::mesh::hosts::{ClusterDomain, HostMap};
@@ -331,13 +331,13 @@ impl VirtualServiceTable {
         let merge = |delegate: &HttpRoute| {
             let matches = merge_matches(&route.matches, &delegate.matches)?;
             // A value that the delegate's route lacks comes from the root's route (`mergeHTTPRoute`).
-            let (rewrites, response) = (delegate.rewrites || route.rewrites, delegate.response.or(route.response));
+            let response = delegate.response.or(route.response);
             let timeouts = delegate.timeouts.or(&route.timeouts);
             let mut merged = HttpRoute {
                 matches,
                 response,
                 abort: delegate.abort.or(route.abort),
-                rewrites,
+                effects: RouteEffects::inherit(delegate.effects.as_ref(), route.effects.as_ref()),
                 timeouts,
                 ..delegate.clone()
             };

@@ -17,7 +17,7 @@ use crate::verdict::{Cause, Reason};
 use crate::walk::access::{self, GatewayCall, Refusal};
 use crate::walk::context::{CallContext, Trace};
 use crate::walk::hop::{self, SourceEnd};
-use crate::walk::outcome::{Caveat, ClientBytes, Component, Outcomes};
+use crate::walk::outcome::{Caveat, ClientBytes, Component, Outcomes, RouteResult};
 use crate::walk::{hop_steps, mismatch, route, source, waypoint};
 
 /// The largest number of routes that are followed for a request whose path is unknown.
@@ -135,7 +135,7 @@ impl<'a> GatewayProxy<'_, 'a> {
         onward: &CallContext<'o>,
         servers: &[AnyServer<'o>],
         host: &str,
-        path: GatewayPath<'o, T>,
+        mut path: GatewayPath<'o, T>,
         out: &mut Outcomes,
     ) where
         'a: 'o,
@@ -145,8 +145,15 @@ impl<'a> GatewayProxy<'_, 'a> {
             find_host_for_path(scope, servers, host, onward.call.request.as_deref().map(RequestHead::path_only));
         if let Some(server) = found.as_ref().and_then(|found| found.redirect).filter(|_| !is_https) {
             let end = SourceEnd::new(Reason::AnsweredByRoute, Some(Cause::HttpsRedirect), Some(301));
-            let what = format!("Host {host}: the gateway answers 301, to HTTPS");
-            return self.end(onward, path, end, &what, server.field(".tls.httpsRedirect", ""), out);
+            let url = onward.call.request.as_ref().map(|head| format!("https://{host}{}", head.path));
+            let what = format!("Host {host}: the gateway answers 301, to {}", url.as_deref().unwrap_or("HTTPS"));
+            let field = server.field(".tls.httpsRedirect", "");
+            path.source.trace.add_field_step(Component::Gateway, &|| what.clone(), &field);
+            if let Some(url) = url {
+                path.source.trace.set_route(&|| RouteResult::Redirect(url.clone()));
+            }
+            path.passage.decided_by = Some(field);
+            return self.join(&path.passage, out, |ends| hop::end_at_source(onward, path.source, end, ends));
         }
         let (port, head) = (servers[0].port(), onward.call.request.as_deref());
         let request = HttpRequest { port, authority: path.source.sends.host(), head, is_https };
@@ -170,7 +177,7 @@ impl<'a> GatewayProxy<'_, 'a> {
                 )
             });
             path.source.caveats.extend(limit);
-            match route::take_http_route(onward, &mut path.source, routes, route) {
+            match route::take_http_route(onward, &mut path.source, &request, routes, route) {
                 Ok(destination) => self.connect(onward, (server, routes, destination), path, out),
                 Err(end) => self.join(&path.passage, out, |ends| hop::end_at_source(onward, path.source, end, ends)),
             }

@@ -120,7 +120,7 @@ impl<'a> WaypointProxy<'_, 'a> {
         }
         for (routes, route) in possible {
             let mut path = path.clone();
-            match route::take_http_route(self.onward, &mut path, routes, route) {
+            match route::take_http_route(self.onward, &mut path, &request, routes, route) {
                 Ok(destination) => self.follow_route(path, routes, destination, out),
                 Err(end) => hop::end_at_source(self.onward, path, end, out),
             }

@@ -1,5 +1,7 @@
 //! One row for each rule of a gateway: objects and a call in, the verdict and the deciding field out.
 
+mod effects;
+
 use super::*;
 use tracer_istio::verdict::{Cause, Reason};
 
@@ -448,7 +450,7 @@ fn backends() -> Vec<Row> {
 }
 
 fn all_rows() -> Vec<Row> {
-    [listeners(), attachments(), routing(), backends()].concat()
+    [listeners(), attachments(), routing(), backends(), effects::rows()].concat()
 }
 
 #[test]
