@@ -33,6 +33,7 @@ pub mod outcome;
 mod context;
 mod source;
 mod route;
+mod backend_tls;
 mod first_bytes;
 pub(crate) mod shared_chain;
 mod dynamic_dns;

@@ -19,7 +19,7 @@ const BUILT_IN: [(&str, &str, &[&str]); 5] = [
     ("networking.k8s.io", "networking", &["NetworkPolicy"]),
 ];
 /// The CRDs that the simulation does not read. Their fields are not checked.
-const UNCHECKED: [&str; 4] = ["ListenerSet", "Telemetry", "UDPRoute", "WorkloadGroup"];
+const UNCHECKED: [&str; 3] = ["Telemetry", "UDPRoute", "WorkloadGroup"];
 /// The kinds whose status becomes a part of the facts.
 const WITH_STATUS: [&str; 4] = ["Gateway", "Node", "Pod", "ServiceEntry"];
 /// Older releases of the Gateway API serve versions that the newest CRDs lack.

@@ -140,6 +140,7 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
         Object::TLSRoute(o) => gateway_api::lower_tls_route(o, values).map(Fact::TLSRoute),
         Object::IstioGateway(o) => Some(Fact::IstioGateway(gateway::lower_istio_gateway(o, values))),
         Object::Gateway(o) => Some(Fact::Gateway(gateway::lower_gateway(o, values))),
+        Object::ListenerSet(o) => gateway::lower_listener_set(o, values).map(Fact::ListenerSet),
         Object::GatewayClass(o) => Some(Fact::GatewayClass(gateway::lower_class(o))),
         Object::ReferenceGrant(o) => Some(Fact::ReferenceGrant(gateway::lower_grant(o))),
         Object::Ingress(o) => Some(Fact::Ingress(gateway::lower_ingress(o))),
@@ -148,7 +149,7 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
         Object::EnvoyFilter(o) => Some(Fact::EnvoyFilter(extensions::lower_envoy_filter(o))),
         Object::WasmPlugin(o) => Some(Fact::WasmPlugin(extensions::lower_wasm_plugin(o))),
         Object::TrafficExtension(o) => Some(Fact::TrafficExtension(extensions::lower_traffic_extension(o))),
-        Object::BackendTLSPolicy(o) => Some(Fact::BackendTLSPolicy(extensions::lower_backend_tls_policy(o))),
+        Object::BackendTLSPolicy(o) => Some(Fact::BackendTLSPolicy(gateway::lower_backend_tls_policy(o, values))),
         Object::ProxyConfig(o) => Some(Fact::ProxyConfig(extensions::lower_proxy_config(o))),
         Object::MutatingWebhookConfiguration(o) => injector::lower_webhook(o, values).map(Fact::RevisionTag),
         Object::NetworkPolicy(o) => Some(Fact::NetworkPolicy(network_policy::lower_network_policy(o, values))),
@@ -173,7 +174,7 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
             Box::new(fact),
             UnreadObject { object: reference.to_string().into(), values, unsimulated, injection: Vec::new() },
         ),
-        // This version of the object gives no fact, for example because it is a route whose only parent is a ListenerSet.
+        // This version of the object gives no fact, for example because it is a route without a known kind of parent.
         // An earlier version may have given a fact, which must now be removed.
         None => Delta::Remove(reference.kind.fact_kind(), key),
     }))

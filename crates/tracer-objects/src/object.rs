@@ -237,6 +237,9 @@ declare_kinds! {
     Gateway -> Gateway {
         group: GATEWAY_API, plural: "gateways", namespaced: true, required: &["spec.gatewayClassName"], field_kib: 256,
     }
+    ListenerSet -> ListenerSet {
+        group: GATEWAY_API, plural: "listenersets", namespaced: true, required: &["spec.parentRef"], field_kib: 256,
+    }
     GatewayClass -> GatewayClass {
         group: GATEWAY_API, plural: "gatewayclasses", namespaced: false, required: &[], field_kib: 16,
     }

@@ -259,7 +259,7 @@ fn impact_states_what_derived_calls_cannot_show() {
     impact(&secure, &certificate, "").assert(0, &["no effect is known on 1 call"]);
     impact(&secure, &istio_gateway(&with_tls("MUTUAL")), "").assert(1, &["gap (open-outcome)"]);
     impact(&shop(), &route("web", &rule("/", "web")), "").assert(1, &["gap (gateway)", "is not among the objects"]);
-    let for_set = route("web", &rule("/", "web")).replace("{name: public}", "{kind: ListenerSet, name: more}");
+    let for_set = route("web", &rule("/", "web")).replace("{name: public}", "{kind: XListenerSet, name: more}");
     impact(&shop(), &for_set, "").assert(1, &["the effect of HTTPRoute shop/web is not simulated"]);
 }
 

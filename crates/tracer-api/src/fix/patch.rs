@@ -250,6 +250,7 @@ pub(super) fn new_object(fact: &Fact) -> Option<Value> {
         | Fact::WasmPlugin(_)
         | Fact::TrafficExtension(_)
         | Fact::BackendTLSPolicy(_)
+        | Fact::ListenerSet(_)
         | Fact::ProxyConfig(_)
         | tracer_istio::plugin_policy!(Fact(_))
         | Fact::IstioGateway(_)

@@ -76,7 +76,8 @@ struct CallHistory {
 
 impl StrayClients {
     pub(crate) fn note_facts(&mut self, delta: &Delta) {
-        let has_hosts = |kind: Kind| kind.is_route() || matches!(kind, Kind::IstioGateway | Kind::Gateway);
+        let has_hosts =
+            |kind: Kind| kind.is_route() || matches!(kind, Kind::IstioGateway | Kind::Gateway | Kind::ListenerSet);
         let (key, hosts) = match (delta, delta.fact()) {
             (Delta::Remove(kind, key), _) if has_hosts(*kind) => ((*kind, key.clone()), Vec::new()),
             (_, Some(fact)) if has_hosts(fact.kind()) => ((fact.kind(), fact.key()), list_hosts(fact)),
@@ -277,6 +278,7 @@ fn find_client_fault(record: &FlowRecord) -> Option<ClientFault> {
 fn list_hosts(fact: &Fact) -> Vec<Name> {
     let hosts: Vec<&Name> = match fact {
         Fact::IstioGateway(gateway) => gateway.servers.iter().flat_map(|server| &server.hosts).collect(),
+        Fact::ListenerSet(set) => set.listeners.iter().flat_map(|listener| &listener.hostname).collect(),
         Fact::Gateway(gateway) => gateway.listeners.iter().flat_map(|listener| &listener.hostname).collect(),
         Fact::VirtualService(routes) if !routes.gateways.is_empty() => routes.hosts.iter().collect(),
         Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TLSRoute(route) => route.hostnames.iter().collect(),

@@ -103,7 +103,8 @@ impl<'a> Editor<'_, 'a> {
                 format!("spec.gateways[{at}]")
             }
             (fact, Kind::Gateway) => {
-                let parent = as_route(fact)?.gateways.iter_mut().find(|parent| is_meant(&parent.key))?;
+                let parent =
+                    as_route(fact)?.gateways.iter_mut().find(|parent| parent.kind == kind && is_meant(&parent.key))?;
                 parent.key = gateway.clone();
                 format!("spec.parentRefs[{}]", parent.position)
             }
@@ -248,7 +249,7 @@ impl<'a> Editor<'_, 'a> {
                 server.gateway() == self.gateway && std::ptr::eq(*routes, self.routes)
                     || parents.map_or_else(
                         || names_server(&routes.gateways, &routes.key.namespace, **server),
-                        |parents| parents.iter().any(|parent| server.gateway() == (Kind::Gateway, &parent.key)),
+                        |parents| parents.iter().any(|parent| server.gateway() == (parent.kind, &parent.key)),
                     )
             };
             let offered = all.iter().filter(is_named).flat_map(|server| server.hosts()).map(|(_, host)| host);

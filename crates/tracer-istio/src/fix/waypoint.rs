@@ -266,6 +266,8 @@ fn new_gateway(key: ObjectKey) -> Gateway {
         class: WAYPOINT_CLASS.into(),
         is_managed: true,
         listeners: vec![listener],
+        set_namespaces: None,
+        client_checks: Vec::new(),
         addresses: Vec::new(),
         waypoint_for: None,
         manager: None,

@@ -9,8 +9,8 @@ use super::ChangedFacts;
 use crate::mesh::endpoint_controller::write_slices_among;
 use crate::mesh::enrolment::{DATAPLANE_MODE, requests_ambient};
 use crate::mesh::facts::{
-    AmbientCapture, Delta, Enrolment, Fact, Gateway, Kind, Labels, ListenerStatus, ObjectKey, Pod, Service,
-    ServiceKind, Timestamp, UnreadObject,
+    AmbientCapture, Delta, Enrolment, Fact, Gateway, GatewayListener, Kind, Labels, ListenerStatus, ObjectKey, Pod,
+    Service, ServiceKind, Timestamp, UnreadObject,
 };
 use crate::mesh::index::Index;
 use crate::net::{Ktime, Name};
@@ -312,7 +312,7 @@ fn keep_status(current: Option<&UnreadObject>, applied: Option<&UnreadObject>) -
 
 /// Returns whether objects of this kind can affect a call in a way that the simulation leaves out.
 pub fn is_unsimulated(kind: Kind) -> bool {
-    matches!(kind, Kind::EnvoyFilter | Kind::WasmPlugin | Kind::TrafficExtension | Kind::BackendTLSPolicy)
+    matches!(kind, Kind::EnvoyFilter | Kind::WasmPlugin | Kind::TrafficExtension)
         || Kind::PLUGIN_POLICIES.contains(&kind)
 }
 
@@ -354,6 +354,14 @@ fn merge_with_current(index: &Index, fact: &Fact) -> Result<Option<Fact>, String
             gateway.created = created;
             keep_gateway_status(gateway, index.gateway(&gateway.key));
         }
+        Fact::ListenerSet(set) => {
+            set.created = created;
+            keep_listener_status(
+                &mut set.listeners,
+                index.listener_set(&set.key).map_or(&[], |current| &current.listeners),
+            );
+        }
+        Fact::BackendTLSPolicy(policy) => policy.created = created,
         Fact::VirtualService(service) => service.created = created,
         Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TCPRoute(route) | Fact::TLSRoute(route) => {
             route.created = created;
@@ -366,7 +374,6 @@ fn merge_with_current(index: &Index, fact: &Fact) -> Result<Option<Fact>, String
         | Fact::EnvoyFilter(_)
         | Fact::WasmPlugin(_)
         | Fact::TrafficExtension(_)
-        | Fact::BackendTLSPolicy(_)
         | Fact::ProxyConfig(_)
         | Fact::NetworkPolicy(_)
         | crate::plugin_policy!(Fact(_))
@@ -383,9 +390,13 @@ fn merge_with_current(index: &Index, fact: &Fact) -> Result<Option<Fact>, String
 fn keep_gateway_status(gateway: &mut Gateway, current: Option<&Gateway>) {
     gateway.addresses = current.map(|own| own.addresses.clone()).unwrap_or_default();
     gateway.manager = current.map_or(gateway.manager.take(), |own| own.manager.clone());
-    for listener in &mut gateway.listeners {
-        let mut known = current.iter().flat_map(|own| &own.listeners);
-        let same = known.find(|known| known.name == listener.name && known.tls == listener.tls);
+    let current = current.filter(|current| current.client_checks == gateway.client_checks);
+    keep_listener_status(&mut gateway.listeners, current.map_or(&[], |current| &current.listeners));
+}
+
+fn keep_listener_status(listeners: &mut [GatewayListener], current: &[GatewayListener]) {
+    for listener in listeners {
+        let same = current.iter().find(|known| known.name == listener.name && known.tls == listener.tls);
         listener.status = same.map_or(ListenerStatus::Unknown, |known| known.status.clone());
     }
 }
@@ -416,6 +427,8 @@ fn creation_time(index: &Index, kind: Kind, key: &ObjectKey) -> Option<Timestamp
         Fact::Sidecar(sidecar) => Some(sidecar.created),
         Fact::IstioGateway(gateway) => Some(gateway.created),
         Fact::Gateway(gateway) => Some(gateway.created),
+        Fact::ListenerSet(set) => Some(set.created),
+        Fact::BackendTLSPolicy(policy) => Some(policy.created),
         Fact::VirtualService(service) => Some(service.created),
         Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TCPRoute(route) | Fact::TLSRoute(route) => {
             Some(route.created)
@@ -432,7 +445,6 @@ fn creation_time(index: &Index, kind: Kind, key: &ObjectKey) -> Option<Timestamp
         | Fact::EnvoyFilter(_)
         | Fact::WasmPlugin(_)
         | Fact::TrafficExtension(_)
-        | Fact::BackendTLSPolicy(_)
         | Fact::ProxyConfig(_)
         | Fact::NetworkPolicy(_)
         | crate::plugin_policy!(Fact(_))

@@ -1,5 +1,7 @@
 //! DestinationRule: the traffic policy that a client's proxy applies to an Envoy cluster.
 
+pub(crate) mod backend_tls;
+
 use super::facts::{ClientTls, ClientTlsMode, DestinationRule, ExportTo, Labels, ObjectKey, Subset, TrafficPolicy};
 use super::proxy_scope::{ProxyScope, is_discovered};
 use super::registry::RegistryService;
@@ -13,7 +15,7 @@ pub(crate) struct MergedDestinationRule<'a> {
 }
 
 /// The traffic policy of one Envoy cluster, `outbound|port|subset|host`.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ClusterPolicy<'a> {
     pub(crate) tls: Option<&'a ClientTls>,
     /// The cluster has type ORIGINAL_DST (`loadBalancer.simple: PASSTHROUGH`).
@@ -61,12 +63,23 @@ impl<'a> MergedDestinationRule<'a> {
         };
 
         let rules = find_most_specific(scope, client, service, is_local);
+        let is_of_client = rules.is_some() && *client != service.key.namespace;
         let rules = rules.or_else(|| {
             find_most_specific(scope, &service.key.namespace, service, |rule| !is_private(rule)).map(exported)
         });
         let rules = rules.filter(|rules| !rules.is_empty());
         let rules =
             rules.or_else(|| find_most_specific(scope, root, service, |rule| !is_private(rule)).map(exported))?;
+
+        // istiod makes a rule for the exact host of a BackendTLSPolicy, which hides all wider rules.
+        let is_wider =
+            |rule: &&DestinationRule| rule.key.namespace != service.key.namespace || rule.host.starts_with('*');
+        if !is_of_client
+            && rules.first().is_some_and(is_wider)
+            && backend_tls::list_targets(scope, service).next().is_some()
+        {
+            return None;
+        }
 
         // If a rule is in the client's namespace and its `workloadSelector` selects the client, this rule replaces all
         // other rules (`SidecarScope.DestinationRule`).

@@ -24,17 +24,15 @@ pub use control_plane::{
     AuthorizationProvider, ControlPlane, DEFAULT_REVISION, MeshConfig, MeshConfigMap, MeshSetting, OutboundPolicy,
     PathNormalization, ServiceEntryVisibility, USUAL_ISTIO_NAMESPACES, Visibility, VisibilityPolicy, name_for_revision,
 };
-pub use extensions::{
-    BackendTlsPolicy, BackendTlsTarget, EnvoyFilter, EnvoyPatch, PatchContext, PatchTarget, ProxyConfig,
-    TrafficSelector, WasmPlugin,
-};
+pub use extensions::{EnvoyFilter, EnvoyPatch, PatchContext, PatchTarget, ProxyConfig, TrafficSelector, WasmPlugin};
 pub use gateway::{
-    Gateway, GatewayClass, GatewayListener, GatewayServer, Ingress, IstioGateway, ListenerStatus, ListenerTls,
-    ReferenceGrant, RouteNamespaces, SecretName, ServerTls, ServerTlsMode,
+    AuthorityRef, ClientCheck, Gateway, GatewayClass, GatewayListener, GatewayServer, Ingress, IstioGateway,
+    ListenerSet, ListenerStatus, ListenerTls, ReferenceGrant, RouteNamespaces, SecretName, ServerTls, ServerTlsMode,
+    TlsDemand,
 };
 pub use gateway_api::{
-    BackendHost, GatewayHttpRule, GatewayParent, GatewayRoute, GatewayRouteRules, RouteBackend, RouteParent,
-    RouteParentKind,
+    BackendHost, BackendTlsPolicy, BackendTlsTarget, GatewayHttpRule, GatewayParent, GatewayRoute, GatewayRouteRules,
+    RouteBackend, RouteParent, RouteParentKind,
 };
 pub use injector::{
     INJECTOR_NAME, InjectionPolicy, InjectionWebhook, InjectorSettings, NativeSidecars, WebhookSelectors,
@@ -181,6 +179,7 @@ declare_kinds! {
     CalicoGlobalNetworkPolicy(policy: PluginPolicy) => policy.key.clone(),
     IstioGateway(gateway: IstioGateway) => gateway.key.clone(),
     Gateway(gateway: Gateway) => gateway.key.clone(),
+    ListenerSet(set: ListenerSet) => set.key.clone(),
     GatewayClass(class: GatewayClass) => class.key.clone(),
     ReferenceGrant(grant: ReferenceGrant) => grant.key.clone(),
     Ingress(ingress: Ingress) => ingress.key.clone(),

@@ -3,6 +3,7 @@
 //! | module | rule |
 //! |---|---|
 //! | `server` | the servers of Istio's Gateways and the listeners of the Gateway API's, and which of them a pod gets |
+//! | `listener_set` | the ListenerSets that a Gateway admits |
 //! | `certificate` | whether a server has its certificate |
 //! | `attachment` | which routes attach to a server, and which backends they may use |
 //! | `listener` | G1 and G2: the filter chains of a port, and the servers that istiod skips |
@@ -17,6 +18,7 @@ pub(crate) mod backend;
 pub(crate) mod certificate;
 pub(crate) mod diagnosis;
 pub(crate) mod listener;
+pub mod listener_set;
 pub mod open_tls;
 pub mod orphans;
 pub(crate) mod server;

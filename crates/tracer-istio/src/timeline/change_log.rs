@@ -80,7 +80,7 @@ impl LoggedChange {
 pub(super) fn is_logged(kind: Kind) -> bool {
     reach::can_change_listeners(kind)
         || kind.is_route()
-        || matches!(kind, Kind::NetworkPolicy | Kind::IstioGateway | Kind::Gateway)
+        || matches!(kind, Kind::NetworkPolicy | Kind::IstioGateway | Kind::Gateway | Kind::ListenerSet)
 }
 
 /// Returns what an object concerns apart from the listeners of sidecars.

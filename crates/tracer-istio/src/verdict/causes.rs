@@ -527,6 +527,15 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
     GatewayNotListening | GatewayHandshakeFailed | GatewayUnknownHost / RouteInvalid:
         "A route has this host and names the Gateway, but istiod ignores it because of an invalid rule."
         "Correct that rule; a backend needs a `port`, and the `name` of its Service without dots, with `namespace` as a field of its own.",
+    GatewayNotListening | GatewayHandshakeFailed | GatewayUnknownHost / ListenerSetRefused:
+        "A ListenerSet has this host, but its Gateway does not admit it."
+        "If that namespace may add listeners to the gateway, admit it in `allowedListeners` of the Gateway.",
+    GatewayNotListening | GatewayHandshakeFailed | GatewayUnknownHost | NoHealthyUpstream / AuthorityMissing:
+        "istiod cannot use the authority's certificate in `caCertificateRefs`, so the proxy makes no TLS connection that needs it."
+        "Name one ConfigMap with the key `ca.crt`; a Gateway needs a ReferenceGrant for one in another namespace.",
+    GatewayHandshakeFailed / TlsVersionRefused:
+        "The server offers no version of TLS that current clients use."
+        "Remove the server's `maxProtocolVersion`.",
     AnsweredByRoute / CorsPreflight:
         "The route's CORS policy allows this origin, so the proxy answered the preflight with 200, and the backend never got it."
         "Check that the policy lists the method and the headers of the request that follows, because the browser compares them.",

@@ -123,7 +123,11 @@ impl Reason {
     pub const fn response_flag(self, cause: Option<Cause>) -> Option<&'static str> {
         use Cause as C;
         Some(match (self, cause) {
-            (Self::GatewayHandshakeFailed, Some(C::CertificateMissing | C::ClientCertificateMissing)) => return None,
+            (
+                Self::GatewayHandshakeFailed,
+                Some(C::CertificateMissing | C::ClientCertificateMissing | C::TlsVersionRefused),
+            )
+            | (Self::NoHealthyUpstream, Some(C::AuthorityMissing)) => return None,
             (Self::NoRoute | Self::GatewayUnknownHost | Self::GatewayHandshakeFailed, _) => "NR",
             (Self::NoHealthyUpstream, Some(C::BackendMissing | C::BackendNotGranted)) => "NC",
             (Self::NoHealthyUpstream | Self::Blackhole, _) => "UH",

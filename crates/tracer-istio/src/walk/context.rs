@@ -7,7 +7,7 @@ use super::outcome::{
 };
 use crate::gap::GapKind;
 use crate::mesh::extensions::UsedRoutes;
-use crate::mesh::facts::{Enrolment, HttpRoute, Pod};
+use crate::mesh::facts::{BackendTlsPolicy, Enrolment, HttpRoute, Pod};
 use crate::mesh::gateway::ObjectField;
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::index::{AddressOwner, Index};
@@ -16,7 +16,7 @@ use crate::mesh::path::normalize_path;
 use crate::mesh::peer_authentication::EffectiveMtlsMode;
 use crate::mesh::registry::{RegistryPort, RegistryService};
 use crate::mesh::request::RequestHead;
-use crate::mesh::request::effects::ForwardedRequest;
+use crate::mesh::request::effects::RewrittenRequest;
 use crate::mesh::xds::client_tls::{ClientTlsChoice, HopEncryption};
 use crate::mesh::xds::cluster::{ClusterSni, OutboundCluster};
 use crate::mesh::xds::inbound::InboundPort;
@@ -95,7 +95,7 @@ pub(super) struct SourceDecisions<'a> {
     /// The field of `routes` that forwards or ends the call.
     pub(super) decided_by: Option<ObjectField>,
     /// The request that the backend gets, if `route` changes it in a known way.
-    pub(super) forwarded: Option<Arc<ForwardedRequest>>,
+    pub(super) forwarded: Option<Arc<RewrittenRequest>>,
     /// Envoy's names for the route configuration and the virtual host that a request uses. They are needed to decide
     /// whether an EnvoyFilter or WasmPlugin affects the call, and are recorded only if such an object exists.
     pub(super) route_configuration: Option<UsedRoutes>,
@@ -179,6 +179,7 @@ pub(super) struct ChosenCluster<'a> {
     pub(super) subset: Option<Name>,
     /// The SNI that a DestinationRule sets.
     pub(super) sni: Option<Name>,
+    pub(super) backend_tls: Option<&'a BackendTlsPolicy>,
 }
 
 impl<'a> CallContext<'a> {
@@ -343,6 +344,7 @@ impl<'a> ChosenCluster<'a> {
         Self {
             service: cluster.service,
             port: cluster.port,
+            backend_tls: cluster.backend_tls,
             subset: cluster.subset.clone(),
             sni: cluster.policy.and_then(|policy| policy.tls).and_then(|tls| tls.sni.clone()),
         }

@@ -15,7 +15,7 @@ use super::outcome::{
 };
 use super::{access, left_out};
 use crate::gap::GapKind;
-use crate::mesh::facts::{Pod, ServerTlsMode};
+use crate::mesh::facts::{Kind, Pod, ServerTlsMode, TlsDemand};
 use crate::mesh::gateway::ObjectField;
 use crate::mesh::gateway::certificate::{Certificate, certificate_field, check_certificate};
 use crate::mesh::gateway::diagnosis::{self, GatewayFault};
@@ -187,7 +187,7 @@ impl<'a> GatewayProxy<'_, 'a> {
             } else {
                 ClientBytes::hello(self.server_name.clone())
             };
-            return self.read::<T>(chain, &sends, None, out);
+            return self.read::<T>(chain, &sends, &[], out);
         }
         if !self.has_tls() {
             return self.refuse_protocol::<T>(
@@ -221,6 +221,11 @@ impl<'a> GatewayProxy<'_, 'a> {
             )),
             Certificate::Present => None,
         };
+        // An observed client may be an old one.
+        if server.tls_demand() == TlsDemand::NoCurrentVersion && self.client.is_predicted() {
+            let field = server.field(".tls.maxProtocolVersion", "");
+            return fail(Cause::TlsVersionRefused, field, "the server offers neither TLS 1.2 nor TLS 1.3", out);
+        }
         let mode = server.field(".tls.mode", ".tls");
         match (server.tls_mode(), is_mesh_tls) {
             (Some(ServerTlsMode::IstioMutual), true) => {}
@@ -243,7 +248,13 @@ impl<'a> GatewayProxy<'_, 'a> {
             }
             _ => {}
         }
-        self.read::<T>(chain, &self.decrypt(chain), caveat.as_ref(), out);
+        let mut caveats = doubts::describe_handshake(&self.scope, server);
+        caveats.extend(caveat);
+        let may_be_browser = self.client.is_predicted() && self.client.source.is_none() && server.reads_http();
+        if let Some(name) = self.server_name.as_ref().filter(|_| may_be_browser) {
+            caveats.extend(doubts::find_shared_certificate(&self.scope, &self.listener, server, name));
+        }
+        self.read::<T>(chain, &self.decrypt(chain), &caveats, out);
     }
 
     /// Returns what the gateway finds inside the TLS. Without a Host, a request is assumed to have its server name.
@@ -265,13 +276,7 @@ impl<'a> GatewayProxy<'_, 'a> {
     }
 
     /// Hands the plaintext to the filter of the chain.
-    fn read<T: Trace>(
-        &self,
-        chain: &FilterChain<'a>,
-        sends: &ClientBytes,
-        caveat: Option<&Caveat>,
-        out: &mut Outcomes,
-    ) {
+    fn read<T: Trace>(&self, chain: &FilterChain<'a>, sends: &ClientBytes, caveats: &[Caveat], out: &mut Outcomes) {
         match (&chain.filter, sends) {
             (ChainFilter::Http(_), ClientBytes::Tls { .. }) => {
                 return self.refuse_protocol::<T>(
@@ -291,7 +296,7 @@ impl<'a> GatewayProxy<'_, 'a> {
         }
         for sends in super::first_bytes::possible_payload_kinds(sends) {
             self.run::<T>(Some(chain.server), sends, out, |onward, mut path, out| {
-                path.source.caveats.extend(caveat.cloned());
+                path.source.caveats.extend_from_slice(caveats);
                 self.forward(onward, chain, path, out);
             });
         }
@@ -444,7 +449,10 @@ impl<'a> GatewayProxy<'_, 'a> {
                     ..DestinationArrival::at_proxy(ArrivalEnd::NotForwarded)
                 }),
             };
-            let decided_by = passage.decided_by.clone().or_else(|| onward.routing.decided_by.clone());
+            // A BackendTLSPolicy can end the call after the route has forwarded it.
+            let last = onward.routing.decided_by.as_ref();
+            let last = last.filter(|field| passage.decided_by.is_none() || field.kind == Kind::BackendTLSPolicy);
+            let decided_by = last.or(passage.decided_by.as_ref()).cloned();
             joined.routing = onward.routing;
             joined.gateways.push(GatewayPassage {
                 decided_by,

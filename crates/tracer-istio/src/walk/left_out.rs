@@ -106,6 +106,9 @@ pub(super) fn add_gateway_caveats<'a, T>(
             let ((kind, key), own) = (server.gateway(), server.path());
             let list = own.split('[').next().unwrap_or_default();
             parts.add(kind, key, |path| find_item(path, list).is_none() || path.starts_with(&own));
+            if let AnyServer::Set(gateway, ..) = server {
+                parts.add(Kind::Gateway, &gateway.key, |path| find_item(path, list).is_none());
+            }
         }
         let Some((policies, rules)) = parts.pod.map(|pod| find_gateway_policies(&parts.scope_of(pod))) else { return };
         let policies = policies.into_iter().map(|policy| (Kind::AuthorizationPolicy, &policy.key));
@@ -210,6 +213,9 @@ impl<'a> LeftOutParts<'_, 'a> {
                 self.add_fields(Kind::Namespace, &namespace, |field| field.scope == FieldScope::Gateway);
             }
             self.add_destination_rules(cluster);
+            if let Some(policy) = cluster.backend_tls {
+                self.add(Kind::BackendTLSPolicy, &policy.key, |_| true);
+            }
             self.add_ignored_routes(cluster.service);
         }
         self.add_lost_routes(Self::find_sidecar_routes);

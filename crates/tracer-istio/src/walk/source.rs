@@ -7,7 +7,7 @@ use super::context::{
 use super::first_bytes::{ChosenChain, possible_first_bytes, possible_payload_kinds};
 use super::hop::{self, SourceEnd};
 use super::outcome::{CallSource, ClientBytes, Component, MaybeKnown, Outcomes};
-use super::{ambient, dynamic_dns, from_gateway, mismatch, route, shared_chain, unsimulated};
+use super::{ambient, backend_tls, dynamic_dns, from_gateway, mismatch, route, shared_chain, unsimulated};
 use crate::mesh::capture::{self, CaptureBypass};
 use crate::mesh::enrolment::awaits_capture;
 use crate::mesh::extensions::UsedRoutes;
@@ -418,12 +418,14 @@ impl<'a> SourceProxy<'_, 'a> {
             || cluster.service.display_name(),
         );
         path.decisions.cluster = Some(ChosenCluster::new(cluster));
+        if let Some(end) = backend_tls::check(context, &self.scope, &mut path, cluster) {
+            return hop::end_at_source(context, path, end, out);
+        }
         match endpoints {
             ClusterEndpoints::OriginalDst(address) => {
                 for choice in client_tls::choose_for_original_dst(&self.scope, cluster) {
                     let endpoints = hop::destination_endpoints(context, address, Some((choice, cluster, &self.scope)));
                     hop::end_at_endpoints(context, &path, VisibleTarget::OriginalDst(address), &endpoints, out);
-                    unsimulated::add_backend_tls(context, &path, VisibleTarget::OriginalDst(address), &endpoints, out);
                 }
             }
             ClusterEndpoints::Balanced(endpoints) if endpoints.is_empty() => {
@@ -448,7 +450,6 @@ impl<'a> SourceProxy<'_, 'a> {
                     };
                     let endpoints: Vec<_> = endpoints.into_iter().flat_map(with_choices).collect();
                     hop::end_at_endpoints(context, &path, target, &endpoints, out);
-                    unsimulated::add_backend_tls(context, &path, target, &endpoints, out);
                 }
                 unsimulated::add_remote_endpoint(context, &path, out.len() - earlier, out);
             }

@@ -1,4 +1,4 @@
-//! The parts of a mesh that the simulation knows of, but does not follow, such as other clusters and BackendTLSPolicies.
+//! The parts of a mesh that the simulation knows of, but does not follow, such as other clusters and proxyless gRPC.
 //! A rejection that one of them can prevent gets a [`Caveat::Unsimulated`].
 
 use super::context::{CallContext, HopEndpoint, SourceCapture, SourcePath, Trace, VisibleTarget};
@@ -6,7 +6,7 @@ use super::outcome::{CallSource, Caveat, ClientBytes, Outcome, Outcomes};
 use super::{ambient, gateway, hop};
 use crate::gap::GapKind;
 use crate::mesh::enrolment;
-use crate::mesh::facts::{BackendTlsPolicy, BackendTlsTarget, Enrolment, Kind, ObjectKey, Pod};
+use crate::mesh::facts::{Enrolment, Kind, ObjectKey, Pod};
 use crate::mesh::index::AddressOwner;
 use crate::mesh::registry::{RegistryService, ServiceRegistry};
 use crate::mesh::xds::client_tls::HopEncryption;
@@ -36,7 +36,6 @@ pub(super) fn add_caveats<'a, T: Trace>(
         gateway_routes(context, endpoints, reason),
         other_clusters(context, path, reason),
         proxyless_grpc(context, endpoints, reason),
-        backend_tls(context, path).filter(|_| !endpoints.is_empty()),
         withheld(Kind::BackendTLSPolicy, path.decisions.cluster.is_some()),
         withheld(Kind::TrafficExtension, has_envoy),
         withheld(Kind::ProxyConfig, has_envoy),
@@ -145,56 +144,6 @@ fn other_clusters<'a, T>(context: &CallContext<'a>, path: &SourcePath<'a, T>, re
     };
     let text = format!("Istio is set up for several clusters, but only this one is read: {what}");
     Some(if can_deliver { Caveat::Unsimulated(text) } else { Caveat::Gap(GapKind::Unsimulated, text) })
-}
-
-fn find_backend_tls_policy<'a, T>(context: &CallContext<'a>, path: &SourcePath<'a, T>) -> Option<&'a BackendTlsPolicy> {
-    let cluster = path.decisions.cluster.as_ref()?;
-    let kind = match cluster.service.registry {
-        ServiceRegistry::Kubernetes => "Service",
-        ServiceRegistry::ServiceEntry => "ServiceEntry",
-    };
-    let is_target = |target: &BackendTlsTarget| {
-        target.kind == kind
-            && target.name == cluster.service.key.name
-            && target.port.as_ref().is_none_or(|port| *port == cluster.port.name)
-    };
-    let policies = context.index.backend_tls_policies(&cluster.service.key.namespace).iter();
-    policies.map(AsRef::as_ref).find(|policy| policy.targets.iter().any(is_target))
-}
-
-fn backend_tls<'a, T>(context: &CallContext<'a>, path: &SourcePath<'a, T>) -> Option<Caveat> {
-    let policy = find_backend_tls_policy(context, path)?;
-    Some(Caveat::Unsimulated(format!(
-        "BackendTLSPolicy {} may make the proxy use TLS without a mesh certificate, and is not simulated",
-        policy.key
-    )))
-}
-
-/// Adds the outcomes in which the source's proxy obeys a BackendTLSPolicy. Whether it does depends on certificates and
-/// DestinationRules, so the outcomes without the policy stay possible.
-pub(super) fn add_backend_tls<'a, T: Trace>(
-    context: &CallContext<'a>,
-    path: &SourcePath<'a, T>,
-    target: VisibleTarget,
-    endpoints: &[HopEndpoint<'a>],
-    out: &mut Outcomes,
-) {
-    let Some(policy) = find_backend_tls_policy(context, path) else { return };
-    let mut path = path.clone();
-    path.trace.add_step(
-        context.proxy,
-        || "TLS without a mesh certificate".to_owned(),
-        || format!("BackendTLSPolicy {}", policy.key),
-    );
-    let with_tls = |endpoint: &HopEndpoint<'a>| HopEndpoint {
-        encryption: HopEncryption::ForeignTls,
-        tls_choice: None,
-        ..endpoint.clone()
-    };
-    let changed = endpoints
-        .iter()
-        .filter(|endpoint| matches!(endpoint.encryption, HopEncryption::AsSent | HopEncryption::MeshTls));
-    hop::end_at_endpoints(context, &path, target, &changed.map(with_tls).collect::<Vec<_>>(), out);
 }
 
 fn proxyless_grpc(context: &CallContext<'_>, endpoints: &[&HopEndpoint<'_>], reason: Reason) -> Option<Caveat> {

@@ -457,7 +457,18 @@ fn every_kind() -> Vec<Delta> {
             is_network_filter: false,
             traffic: Vec::new(),
         }),
-        Fact::BackendTLSPolicy(BackendTlsPolicy { key: key("app/tls"), targets: Vec::new() }),
+        Fact::BackendTLSPolicy(BackendTlsPolicy {
+            key: key("app/tls"),
+            created: Timestamp::default(),
+            targets: Vec::new(),
+            tls: ClientTls {
+                mode: ClientTlsMode::Simple,
+                sni: None,
+                subject_alt_names: Vec::new(),
+                needs_secret: false,
+            },
+            authority: None,
+        }),
         Fact::ProxyConfig(ProxyConfig { key: key("app/proxies"), selector: None }),
         Fact::RevisionTag(InjectionWebhook {
             name: "tag".into(),

@@ -7,10 +7,14 @@ use crate::lower::{lower, to_labels};
 use crate::object::{self, ClusterEvent, GATEWAY_API, Object, ObjectKind};
 use crate::schema::group_of;
 use serde_json::{Map, Value, json};
+use std::collections::HashSet;
 use std::sync::Arc;
 use tracer_istio::gap::GapKind;
-use tracer_istio::mesh::facts::{Delta, Fact, Gateway, Labels, ObjectKey, Pod};
+use tracer_istio::mesh::facts::{
+    Delta, Fact, Gateway, Labels, ObjectKey, Pod, Service, ServicePort, TargetPort, Transport,
+};
 use tracer_istio::mesh::gateway::is_of_istio;
+use tracer_istio::mesh::gateway::listener_set::find_listener_sets;
 use tracer_istio::mesh::gateway::orphans::is_waypoint;
 use tracer_istio::mesh::index::Index;
 
@@ -38,7 +42,36 @@ pub(crate) fn is_deployed_by_istiod(index: &Index, gateway: &Gateway) -> bool {
         && (is_of_istio(index, gateway) || gateway.class == WAYPOINT_CLASS && is_waypoint(index, gateway))
 }
 
+/// Returns the Service with the ports of the Gateway's ListenerSets, or `None` if it lacks none (`extractServicePorts`).
+fn add_set_ports(index: &Index, gateway: &Gateway, mut service: Service) -> Option<Delta> {
+    let mut numbers: HashSet<u16> = service.ports.iter().map(|port| port.port).chain([0]).collect();
+    let listeners = find_listener_sets(index, gateway).into_iter().flat_map(|set| &set.listeners);
+    let before = service.ports.len();
+    service.ports.extend(listeners.filter(|listener| numbers.insert(listener.port)).map(|listener| ServicePort {
+        name: format!("{}-{}", listener.name, listener.port).into(),
+        port: listener.port,
+        target: TargetPort::Number(listener.port),
+        node_port: None,
+        transport: Transport::Tcp,
+        app_protocol: Some(listener.protocol.to_ascii_lowercase().into()),
+    }));
+    (service.ports.len() > before).then(|| index.keep_unread(Fact::Service(service)))
+}
+
 impl GatewayDeployment {
+    /// Returns the existing Services of gateways that lack the port of a ListenerSet, each with these ports.
+    pub fn update_services_for_sets(index: &Index) -> Vec<Delta> {
+        let update = |gateway: &Gateway| {
+            let key = ObjectKey { namespace: gateway.key.namespace.clone(), name: gateway.services.first()?.clone() };
+            add_set_ports(index, gateway, index.service(&key)?.to_service()?)
+        };
+        index
+            .gateways()
+            .filter(|gateway| gateway.is_managed && is_of_istio(index, gateway))
+            .filter_map(update)
+            .collect()
+    }
+
     /// Returns `None` for another kind of object, and for a Gateway that names existing Services.
     pub fn read(object: &Value) -> Option<Self> {
         let decoded = is_gateway(object).then(|| ObjectKind::Gateway.decode_valid_values(object.clone()));
@@ -88,6 +121,15 @@ impl GatewayDeployment {
 
     /// Returns the Service, or the existing one with the ports of new listeners. Returns `None` if nothing is missing.
     pub fn update_service(&self, index: &Index) -> Option<Delta> {
+        let updated = self.add_listener_ports(index);
+        let service = match updated.as_ref().and_then(Delta::fact) {
+            Some(Fact::Service(service)) => service.clone(),
+            _ => index.service(&self.workload.key)?.to_service()?,
+        };
+        index.gateway(&self.gateway).and_then(|gateway| add_set_ports(index, gateway, service)).or(updated)
+    }
+
+    fn add_listener_ports(&self, index: &Index) -> Option<Delta> {
         let (Some(current), Some(Fact::Service(wanted))) = (index.service(&self.workload.key), self.service.fact())
         else {
             return Some(self.service.clone());

@@ -273,7 +273,7 @@ impl SourceObject {
         let may_be_foreign =
             kind == ObjectKind::ConfigMap && !istio.has_usual_name(kind, self.namespace(), self.name());
         if may_be_foreign && !is_injector(self.name()) && self.value.pointer("/data/mesh").is_none() {
-            return Ok(None);
+            return Ok(Secret::find_authority(&self.value).map(Object::Secret));
         }
         // Tracking the path takes time, and only an error needs it.
         if let Ok(object) = kind.decode(&self.value) {

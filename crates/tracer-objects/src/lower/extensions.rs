@@ -1,7 +1,7 @@
 //! Lowers the kinds whose effect is not simulated, such as EnvoyFilter.
 
 use super::security::{lower_selector, lower_targets};
-use super::values::{to_labels, to_name, to_object_key, to_optional_name, to_pattern};
+use super::values::{to_labels, to_object_key, to_pattern};
 use crate::object;
 use tracer_istio::mesh::facts::{self, PatchContext, PatchTarget, TrafficSelector};
 use tracer_istio::net::Name;
@@ -90,15 +90,6 @@ fn lower_traffic(matches: &[object::WasmTraffic]) -> Vec<TrafficSelector> {
         ports: traffic.ports.iter().filter_map(|port| to_optional_port(port.number)).collect(),
     });
     traffic.collect()
-}
-
-pub(super) fn lower_backend_tls_policy(policy: &object::BackendTLSPolicy) -> facts::BackendTlsPolicy {
-    let targets = policy.spec.target_refs.iter().map(|target| facts::BackendTlsTarget {
-        kind: to_name(&target.kind),
-        name: to_name(&target.name),
-        port: to_optional_name(&target.section_name),
-    });
-    facts::BackendTlsPolicy { key: to_object_key(&policy.metadata), targets: targets.collect() }
 }
 
 fn to_optional_pattern(text: &str) -> Option<Name> {

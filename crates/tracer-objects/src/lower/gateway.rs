@@ -1,11 +1,15 @@
-//! Lowers Istio's Gateways, the Gateway API's Gateways with their classes and grants, Ingresses, and the names of Secrets.
+//! Lowers Istio's Gateways, the Gateway API's Gateways with their ListenerSets, classes, grants and TLS policies,
+//! Ingresses, and the names of Secrets.
 
 use super::managed_by::find_manager;
-use super::values::{ValueParser, to_labels, to_name, to_names, to_object_key, to_optional_name, to_patterns};
+use super::values::{
+    ValueParser, to_labels, to_name, to_names, to_object_key, to_optional_name, to_pattern, to_patterns,
+};
 use crate::object::{self, GATEWAY_API, ObjectReference};
 use tracer_istio::mesh::facts::{
-    Gateway, GatewayClass, GatewayListener, GatewayServer, Ingress, IstioGateway, Kind, ListenerStatus, ListenerTls,
-    ObjectKey, ReferenceGrant, RouteNamespaces, SecretName, ServerTls, ServerTlsMode,
+    AuthorityRef, BackendTlsPolicy, BackendTlsTarget, ClientCheck, ClientTls, ClientTlsMode, Gateway, GatewayClass,
+    GatewayListener, GatewayServer, Ingress, IstioGateway, Kind, ListenerSet, ListenerStatus, ListenerTls, ObjectKey,
+    ReferenceGrant, RouteNamespaces, SecretName, ServerTls, ServerTlsMode, TlsDemand,
 };
 use tracer_istio::net::Name;
 
@@ -40,11 +44,13 @@ fn lower_server(server: &object::GatewayServer, at: usize, values: &mut ValuePar
     } else {
         values.check_port(format_args!("spec.servers[{at}].port.number"), *number)
     };
-    let tls = tls.as_ref().map(|object::ServerTls { mode, https_redirect, credential_name, credential_names }| {
+    let tls = tls.as_ref().map(|tls| {
+        let object::ServerTls { mode, https_redirect, credential_name, credential_names, .. } = tls;
         let mode = values.parse_enum(format_args!("spec.servers[{at}].tls.mode"), mode, &TLS_MODES);
         ServerTls {
             mode: mode.unwrap_or(ServerTlsMode::Unknown),
             https_redirect: *https_redirect,
+            demand: lower_demand(tls, at, values),
             credentials: match &**credential_names {
                 [] => to_optional_name(credential_name).into_iter().collect(),
                 names => to_names(names),
@@ -58,6 +64,29 @@ fn lower_server(server: &object::GatewayServer, at: usize, values: &mut ValuePar
         bind: to_optional_name(bind),
         hosts: to_patterns(hosts),
         tls,
+    }
+}
+
+/// Judges the versions and ciphers of a server. Envoy offers TLS 1.2 and 1.3 by default, and no list of ciphers limits 1.3.
+fn lower_demand(tls: &object::ServerTls, at: usize, values: &mut ValueParser) -> TlsDemand {
+    let mut parse = |bound: &str, text: &str, default: u8| {
+        let known =
+            [("", default), ("TLS_AUTO", default), ("TLSV1_0", 0), ("TLSV1_1", 1), ("TLSV1_2", 2), ("TLSV1_3", 3)];
+        values
+            .parse_enum(format_args!("spec.servers[{at}].tls.{bound}ProtocolVersion"), text, &known)
+            .unwrap_or(default)
+    };
+    let is_current = |name: &String| {
+        name == "ALL"
+            || name.trim_start_matches('[').starts_with("ECDHE-")
+                && (name.contains("-GCM-") || name.contains("-CHACHA20-"))
+    };
+    match (parse("min", &tls.min_protocol_version, 2), parse("max", &tls.max_protocol_version, 3)) {
+        (min, max) if max < min.max(2) => TlsDemand::NoCurrentVersion,
+        (3, _) => TlsDemand::Tls13,
+        _ if tls.cipher_suites.is_empty() => TlsDemand::Usual,
+        (_, 2) if !tls.cipher_suites.iter().any(is_current) => TlsDemand::OldCiphers,
+        _ => TlsDemand::Ciphers,
     }
 }
 
@@ -76,7 +105,9 @@ pub(super) fn lower_gateway(gateway: &object::Gateway, values: &mut ValueParser)
         class: to_name(&spec.gateway_class_name),
         is_managed,
         services,
-        listeners: (0..spec.listeners.len()).map(|at| lower_listener(gateway, at, values)).collect(),
+        listeners: lower_listeners(metadata, &spec.listeners, status, values),
+        set_namespaces: lower_set_namespaces(&spec.allowed_listeners.namespaces, values),
+        client_checks: lower_client_checks(&spec.tls.frontend),
         addresses: status.addresses.iter().map(|address| to_name(&address.value)).collect(),
         waypoint_for: lower_waypoint_for(metadata),
         manager: find_manager(metadata),
@@ -87,8 +118,50 @@ fn lower_waypoint_for(metadata: &object::Metadata) -> Option<Name> {
     metadata.labels.get("istio.io/waypoint-for").and_then(|value| to_optional_name(value))
 }
 
-fn lower_listener(gateway: &object::Gateway, at: usize, values: &mut ValueParser) -> GatewayListener {
-    let object::GatewayListener { name, port, protocol, hostname, tls, allowed_routes } = &gateway.spec.listeners[at];
+/// Returns `None` if the parent is no Gateway.
+pub(super) fn lower_listener_set(set: &object::ListenerSet, values: &mut ValueParser) -> Option<ListenerSet> {
+    let object::ListenerSet { metadata, spec: object::ListenerSetSpec { parent_ref, listeners }, status } = set;
+    let is_gateway = parent_ref.kind.is_none() || find_kind(parent_ref, GATEWAY_API, &[Kind::Gateway]).is_some();
+    is_gateway.then(|| ListenerSet {
+        key: to_object_key(metadata),
+        created: values.parse_creation_time(metadata),
+        gateway: to_key(parent_ref, &metadata.namespace),
+        listeners: lower_listeners(metadata, listeners, status, values),
+    })
+}
+
+fn to_key(reference: &ObjectReference, default_namespace: &str) -> ObjectKey {
+    ObjectKey {
+        namespace: to_name(reference.namespace.as_deref().unwrap_or(default_namespace)),
+        name: to_name(reference.name.as_deref().unwrap_or_default()),
+    }
+}
+
+/// Lowers `allowedListeners.namespaces`, which admits none by default (`NamespaceAcceptedByAllowListeners`).
+fn lower_set_namespaces(allowed: &object::AllowedNamespaces, values: &mut ValueParser) -> Option<RouteNamespaces> {
+    match (&*allowed.from, &allowed.selector) {
+        ("" | "None", _) | ("Selector", None) => None,
+        _ => Some(lower_namespaces(allowed, "spec.allowedListeners.namespaces", values)),
+    }
+}
+
+fn lower_listeners(
+    owner: &object::Metadata,
+    listeners: &[object::GatewayListener],
+    status: &object::GatewayStatus,
+    values: &mut ValueParser,
+) -> Vec<GatewayListener> {
+    listeners.iter().enumerate().map(|(at, listener)| lower_listener(owner, listener, at, status, values)).collect()
+}
+
+fn lower_listener(
+    owner: &object::Metadata,
+    listener: &object::GatewayListener,
+    at: usize,
+    status: &object::GatewayStatus,
+    values: &mut ValueParser,
+) -> GatewayListener {
+    let object::GatewayListener { name, port, protocol, hostname, tls, allowed_routes } = listener;
     let object::AllowedRoutes { namespaces, kinds } = allowed_routes;
     let field = format!("spec.listeners[{at}]");
     GatewayListener {
@@ -96,11 +169,11 @@ fn lower_listener(gateway: &object::Gateway, at: usize, values: &mut ValueParser
         port: values.check_port(format_args!("{field}.port"), *port).unwrap_or(0),
         protocol: to_name(protocol),
         hostname: to_optional_name(hostname),
-        tls: tls.as_ref().map(|tls| lower_listener_tls(gateway, tls, *port, &field, values)),
+        tls: tls.as_ref().map(|tls| lower_listener_tls(owner, tls, *port, &field, values)),
         namespaces: lower_namespaces(namespaces, &format!("{field}.allowedRoutes.namespaces"), values),
         kinds: (!kinds.is_empty())
             .then(|| kinds.iter().filter_map(|own| find_kind(own, GATEWAY_API, &ROUTE_KINDS)).collect()),
-        status: find_listener_status(gateway, name),
+        status: find_status(owner, status.listeners.iter().find(|reported| reported.name == *name)),
     }
 }
 
@@ -124,18 +197,18 @@ fn lower_namespaces(allowed: &object::AllowedNamespaces, field: &str, values: &m
 
 /// Returns the mode and the certificates of the server that istiod makes of a listener (`buildTLS`).
 fn lower_listener_tls(
-    gateway: &object::Gateway,
+    owner: &object::Metadata,
     tls: &object::ListenerTls,
     port: i64,
     field: &str,
     values: &mut ValueParser,
 ) -> ListenerTls {
     let object::ListenerTls { mode, certificate_refs, options } = tls;
-    let without_secrets = |mode| ListenerTls { mode, certificates: Vec::new() };
+    let without_secrets = |mode| ListenerTls { mode, certificates: Vec::new(), demand: TlsDemand::Usual };
     let known = [("", true), ("Terminate", true), ("Passthrough", false)];
     let mode = match (values.parse_enum(format_args!("{field}.tls.mode"), mode, &known), &*options.terminate_mode) {
         (None, _) => return without_secrets(ServerTlsMode::Unknown),
-        (Some(false), _) if is_auto_passthrough(gateway, options, port) => {
+        (Some(false), _) if is_auto_passthrough(owner, options, port) => {
             return without_secrets(ServerTlsMode::AutoPassthrough);
         }
         (Some(false), _) => return without_secrets(ServerTlsMode::Passthrough),
@@ -143,47 +216,87 @@ fn lower_listener_tls(
         (_, "ISTIO_MUTUAL") => return without_secrets(ServerTlsMode::IstioMutual),
         (_, "MUTUAL") => ServerTlsMode::Mutual,
         (_, "OPTIONAL_MUTUAL") => ServerTlsMode::OptionalMutual,
-        _ => find_frontend_mode(&gateway.spec.tls.frontend, port),
+        _ => ServerTlsMode::Simple,
     };
     let is_secret = |own: &&ObjectReference| {
         own.kind.as_deref().is_none_or(|kind| kind == "Secret") && own.group.as_deref().is_none_or(str::is_empty)
     };
-    let to_key = |own: &ObjectReference| ObjectKey {
-        namespace: to_name(own.namespace.as_deref().unwrap_or(&gateway.metadata.namespace)),
-        name: to_name(own.name.as_deref().unwrap_or_default()),
-    };
-    let certificates: Vec<_> = certificate_refs.iter().filter(is_secret).map(to_key).collect();
+    let demand = if options.cipher_suites.is_empty() { TlsDemand::Usual } else { TlsDemand::Ciphers };
+    let certificates: Vec<_> =
+        certificate_refs.iter().filter(is_secret).map(|secret| to_key(secret, &owner.namespace)).collect();
     // istiod builds no server without a Secret or with more than two. An empty list would mean that none is needed.
     let is_usable = !certificates.is_empty() && certificate_refs.len() <= 2;
-    ListenerTls { mode: if is_usable { mode } else { ServerTlsMode::Unknown }, certificates }
+    ListenerTls { mode: if is_usable { mode } else { ServerTlsMode::Unknown }, certificates, demand }
 }
 
 /// Returns whether a listener passes on the calls of other networks (`IsAutoPassthrough`).
-fn is_auto_passthrough(gateway: &object::Gateway, options: &object::ListenerOptions, port: i64) -> bool {
-    let labels = &gateway.metadata.labels;
+fn is_auto_passthrough(owner: &object::Metadata, options: &object::ListenerOptions, port: i64) -> bool {
+    let labels = &owner.labels;
     let network_port = labels.get("networking.istio.io/gatewayPort").map_or("15443", String::as_str);
     options.listener_protocol == "auto-passthrough"
         || labels.contains_key("topology.istio.io/network") && port.to_string() == network_port
 }
 
-/// Returns whether the Gateway's `tls.frontend` asks the clients of a port for certificates.
-fn find_frontend_mode(frontend: &object::FrontendTls, port: i64) -> ServerTlsMode {
-    let of_port = frontend.per_port.iter().find(|own| own.port == port);
-    let object::ClientValidation { ca_certificate_refs, mode } =
-        &of_port.map_or(&frontend.default, |own| &own.tls).validation;
-    match (ca_certificate_refs.len(), &**mode) {
-        (0, _) => ServerTlsMode::Simple,
-        (1, "AllowInsecureFallback") => ServerTlsMode::OptionalMutual,
-        (1, _) => ServerTlsMode::Mutual,
-        // istiod builds no server with several authorities.
-        _ => ServerTlsMode::Unknown,
+fn lower_client_checks(frontend: &object::FrontendTls) -> Vec<ClientCheck> {
+    let of_ports = frontend.per_port.iter().map(|entry| (Some(u16::try_from(entry.port).unwrap_or(0)), &entry.tls));
+    let lower = |(port, object::PortTls { validation }): (_, &object::PortTls)| ClientCheck {
+        port,
+        authority: match &validation.ca_certificate_refs[..] {
+            [] => None,
+            [only] => Some(lower_authority(only, true)),
+            _ => Some(AuthorityRef::Invalid("istiod supports only one of caCertificateRefs".into())),
+        },
+        is_optional: validation.mode == "AllowInsecureFallback",
+    };
+    let default = Some((None, &frontend.default)).filter(|(_, tls)| !tls.validation.ca_certificate_refs.is_empty());
+    of_ports.chain(default).map(lower).collect()
+}
+
+fn lower_authority(reference: &ObjectReference, takes_secret: bool) -> AuthorityRef {
+    match (reference.group.as_deref().unwrap_or_default(), reference.kind.as_deref().unwrap_or_default()) {
+        ("", "ConfigMap") => AuthorityRef::ConfigMap(to_key(reference, "")),
+        ("", "Secret") if takes_secret => AuthorityRef::Secret(to_key(reference, "")),
+        (_, kind) => AuthorityRef::Invalid(format!("istiod does not support the kind {} here", to_name(kind)).into()),
     }
 }
 
-fn find_listener_status(gateway: &object::Gateway, name: &str) -> ListenerStatus {
-    let listener = gateway.status.listeners.iter().find(|listener| listener.name == name);
+/// Lowers a policy. istiod uses only its first authority (`getBackendTLSCredentialName`).
+pub(super) fn lower_backend_tls_policy(
+    policy: &object::BackendTLSPolicy,
+    values: &mut ValueParser,
+) -> BackendTlsPolicy {
+    let object::BackendTLSPolicy { metadata, spec: object::BackendTlsPolicySpec { target_refs, validation }, status } =
+        policy;
+    let lower_target = |target: &object::BackendTlsTarget| BackendTlsTarget {
+        kind: to_name(&target.kind),
+        name: to_name(&target.name),
+        port: to_optional_name(&target.section_name),
+    };
+    let names =
+        validation.subject_alt_names.iter().map(|name| if name.uri.is_empty() { &name.hostname } else { &name.uri });
+    // Other controllers report here too, so the status counts only if all agree.
+    let is_refused = |ancestor| matches!(find_status(metadata, Some(ancestor)), ListenerStatus::BadCertificate(_));
+    BackendTlsPolicy {
+        key: to_object_key(metadata),
+        created: values.parse_creation_time(metadata),
+        targets: target_refs.iter().map(lower_target).collect(),
+        tls: ClientTls {
+            mode: ClientTlsMode::Simple,
+            sni: to_optional_name(&validation.hostname),
+            subject_alt_names: names.map(|name| to_pattern(name)).collect(),
+            needs_secret: false,
+        },
+        authority: if !status.ancestors.is_empty() && status.ancestors.iter().all(is_refused) {
+            Some(AuthorityRef::Invalid("the policy's status has ResolvedRefs: False".into()))
+        } else {
+            validation.ca_certificate_refs.first().map(|first| lower_authority(first, false))
+        },
+    }
+}
+
+fn find_status(owner: &object::Metadata, listener: Option<&object::ListenerStatus>) -> ListenerStatus {
     let is_current = |condition: &&object::ListenerCondition| {
-        condition.r#type == "ResolvedRefs" && condition.observed_generation >= gateway.metadata.generation
+        condition.r#type == "ResolvedRefs" && condition.observed_generation >= owner.generation
     };
     match listener.and_then(|listener| listener.conditions.iter().find(is_current)) {
         Some(condition) if condition.status == "True" => ListenerStatus::Resolved,
@@ -207,11 +320,13 @@ pub(super) fn lower_class(class: &object::GatewayClass) -> GatewayClass {
 pub(super) fn lower_grant(grant: &object::ReferenceGrant) -> ReferenceGrant {
     let object::ReferenceGrant { metadata, spec: object::ReferenceGrantSpec { from, to } } = grant;
     let lower_from = |own: &ObjectReference| {
-        let kind = find_kind(own, GATEWAY_API, &ROUTE_KINDS).or_else(|| find_kind(own, GATEWAY_API, &[Kind::Gateway]));
+        let kind = find_kind(own, GATEWAY_API, &ROUTE_KINDS)
+            .or_else(|| find_kind(own, GATEWAY_API, &[Kind::Gateway, Kind::ListenerSet]));
         Some((kind?, to_name(own.namespace.as_deref()?)))
     };
     let lower_to = |own: &ObjectReference| {
-        Some((find_kind(own, "", &[Kind::Service, Kind::Secret])?, own.name.as_deref().map(to_name)))
+        let config_map = matches!(lower_authority(own, false), AuthorityRef::ConfigMap(_)).then_some(Kind::MeshConfig);
+        Some((find_kind(own, "", &[Kind::Service, Kind::Secret]).or(config_map)?, own.name.as_deref().map(to_name)))
     };
     ReferenceGrant {
         key: to_object_key(metadata),

@@ -1,4 +1,4 @@
-//! Lowers routes of the Gateway API. Only routes whose parent is a Gateway, a Service or a ServiceEntry become facts.
+//! Lowers routes of the Gateway API. Only those for a Gateway, a ListenerSet, a Service or a ServiceEntry become facts.
 //!
 //! A route with an error has no effect: istiod reports the error and does not use the route
 //! (`config/kube/gateway/conversion.go`). For calls within the mesh, istiod requires no ReferenceGrant, so a backend
@@ -10,15 +10,15 @@ use super::route_effects::add_filter;
 use super::values::{ValueParser, to_name, to_names, to_object_key, to_optional_name, to_pattern};
 use crate::object::{self, BackendReference, GATEWAY_API, Metadata, ParentReference, RouteFilter, ValueMatch};
 use tracer_istio::mesh::facts::{
-    BackendHost, GatewayHttpRule, GatewayParent, GatewayRoute, GatewayRouteRules, HttpMatch, ObjectKey, RouteBackend,
-    RouteEffects, RouteParent, RouteParentKind, RouteTimeouts, StringMatch,
+    BackendHost, GatewayHttpRule, GatewayParent, GatewayRoute, GatewayRouteRules, HttpMatch, Kind, ObjectKey,
+    RouteBackend, RouteEffects, RouteParent, RouteParentKind, RouteTimeouts, StringMatch,
 };
 use tracer_istio::net::Name;
 
 const ISTIO_GROUP: &str = "networking.istio.io";
 
 /// The value of `UnreadValue::why` for the rules of a route that istiod ignores.
-pub(crate) const ROUTE_IGNORED: &str = "has an unsupported filter, match or backend, so the route is ignored";
+pub(crate) const ROUTE_IGNORED: &str = "is not supported by istiod, so the route is ignored";
 
 /// A lowered part of a rule, or else a description of what istiod rejects in it.
 type RuleResult<T> = Result<T, String>;
@@ -82,7 +82,7 @@ pub(super) fn lower_tls_route(route: &object::TLSRoute, values: &mut ValueParser
     })
 }
 
-/// Returns `None` if none of the parents is a Gateway, a Service or a ServiceEntry.
+/// Returns `None` if none of the parents is a Gateway, a ListenerSet, a Service or a ServiceEntry.
 ///
 /// The closure `rules` fails if a rule is invalid. The route then becomes a fact without rules, so that
 /// `explain` can still name the route in a caveat.
@@ -118,10 +118,12 @@ fn lower_route(
 
 fn lower_gateway_parent(parent: &ParentReference, position: usize, route_namespace: &str) -> Option<GatewayParent> {
     let ParentReference { group, kind, namespace, name, section_name, port } = parent;
-    let is_gateway =
-        group.as_deref().is_none_or(|own| own == GATEWAY_API) && kind.as_deref().is_none_or(|own| own == "Gateway");
-    is_gateway.then(|| GatewayParent {
+    let kind = [Kind::Gateway, Kind::ListenerSet]
+        .into_iter()
+        .find(|known| known.name() == kind.as_deref().unwrap_or("Gateway"))?;
+    group.as_deref().is_none_or(|group| group == GATEWAY_API).then(|| GatewayParent {
         position,
+        kind,
         key: ObjectKey { namespace: to_name(namespace.as_deref().unwrap_or(route_namespace)), name: to_name(name) },
         section: to_optional_name(section_name),
         port: port.and_then(|port| u16::try_from(port).ok()).filter(|port| *port != 0),

@@ -3,6 +3,7 @@
 use super::kubernetes::{LabelSelector, Metadata, api_structs};
 use serde_json::Value;
 use std::collections::BTreeMap;
+use tracer_istio::mesh::facts::SecretName;
 
 api_structs! {
     /// The kind `Gateway` of Istio.
@@ -30,6 +31,9 @@ api_structs! {
         https_redirect: bool,
         credential_name: String,
         credential_names: Vec<String>,
+        min_protocol_version: String,
+        max_protocol_version: String,
+        cipher_suites: Vec<String>,
     }
 
     /// The kind `Gateway` of the Gateway API.
@@ -42,7 +46,17 @@ api_structs! {
         gateway_class_name: String,
         addresses: Vec<GatewayAddress>,
         listeners: Vec<GatewayListener>,
+        allowed_listeners: AllowedRoutes,
         tls: GatewayTls,
+    }
+    ListenerSet {
+        metadata: Metadata,
+        spec: ListenerSetSpec,
+        status: GatewayStatus,
+    }
+    ListenerSetSpec {
+        parent_ref: ObjectReference,
+        listeners: Vec<GatewayListener>,
     }
     GatewayAddress {
         r#type: Option<String>,
@@ -66,6 +80,8 @@ api_structs! {
         terminate_mode: String,
         #[serde(rename = "gateway.istio.io/listener-protocol")]
         listener_protocol: String,
+        #[serde(rename = "gateway.istio.io/tls-cipher-suites")]
+        cipher_suites: String,
     }
     /// A reference to one object, to the objects of a kind, or to those in one namespace.
     ObjectReference {
@@ -211,6 +227,19 @@ impl Secret {
     /// Returns whether the objects of this kind are Secrets, or make a controller write one.
     pub(crate) fn is_announced_by(group: &str, kind: &str) -> bool {
         SECRET_SOURCES.iter().any(|source| (source.group, source.kind) == (group, kind))
+    }
+
+    /// Returns the name of a ConfigMap that holds the certificate of an authority (`ExtractRootFromString`).
+    pub(crate) fn find_authority(config_map: &Value) -> Option<Self> {
+        ["ca.crt", "cacert"]
+            .iter()
+            .find(|key| config_map["data"][key].as_str().is_some_and(|text| !text.is_empty()))?;
+        let text = |field: &str| Some(tracer_text::object_name(config_map["metadata"][field].as_str()?).to_string());
+        let name = format!("{}{}", SecretName::CONFIG_MAP, text("name")?);
+        Some(Self {
+            metadata: Metadata { name, namespace: text("namespace")?, ..Metadata::default() },
+            ..Self::default()
+        })
     }
 
     /// Returns the Secret that an object is or announces. Its content, labels and annotations are not read.

@@ -1,5 +1,6 @@
 //! Routes and policies of the Gateway API.
 
+use super::gateway::{ListenerStatus, ObjectReference};
 use super::istio::Present;
 use super::kubernetes::{Metadata, api_structs};
 use super::route_effects::{CorsFilter, HeaderFilter, UrlFilter};
@@ -90,9 +91,24 @@ api_structs! {
     BackendTLSPolicy {
         metadata: Metadata,
         spec: BackendTlsPolicySpec,
+        status: PolicyStatus,
+    }
+    PolicyStatus {
+        /// Each has conditions, as a listener does.
+        ancestors: Vec<ListenerStatus>,
     }
     BackendTlsPolicySpec {
         target_refs: Vec<BackendTlsTarget>,
+        validation: BackendValidation,
+    }
+    BackendValidation {
+        hostname: String,
+        subject_alt_names: Vec<SubjectAltName>,
+        ca_certificate_refs: Vec<ObjectReference>,
+    }
+    SubjectAltName {
+        hostname: String,
+        uri: String,
     }
     BackendTlsTarget {
         kind: String,

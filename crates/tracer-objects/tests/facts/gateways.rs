@@ -3,7 +3,7 @@
 use crate::{fact, fact_as, facts, read, unread, write_temp_file};
 use serde_json::{Value, json};
 use tracer_istio::mesh::facts::{
-    Delta, Fact, FieldScope, GatewayParent, Kind, ListenerStatus, ObjectKey, RouteNamespaces, ServerTlsMode,
+    Delta, Fact, FieldScope, GatewayParent, Kind, ListenerStatus, ObjectKey, RouteNamespaces, ServerTlsMode, TlsDemand,
 };
 use tracer_objects::{FactFiles, IstioInstallation, ObjectKind, to_fact};
 
@@ -39,7 +39,9 @@ fn reads_the_servers_of_an_istio_gateway() {
     assert!(https.tls.as_ref().is_some_and(|tls| tls.credentials == ["shop"] && tls.mode == ServerTlsMode::Simple));
     assert_eq!(marks(&text), []);
     let strict = text.replace("TLSV1_2", "TLSV1_3");
-    assert_eq!(marks(&strict), [("spec.servers[1].tls.minProtocolVersion".to_owned(), FieldScope::Gateway)]);
+    assert_eq!(fact_as!(IstioGateway, &strict).servers[1].tls.as_ref().map(|tls| tls.demand), Some(TlsDemand::Tls13));
+    let with_file = text.replace("minProtocolVersion", "privateKey");
+    assert_eq!(marks(&with_file), [("spec.servers[1].tls.privateKey".to_owned(), FieldScope::Gateway)]);
     assert!(unread(&text.replace("SIMPLE", "NOVEL"))[0].starts_with("Gateway edge/public: spec.servers[1].tls.mode"));
 }
 
@@ -69,8 +71,9 @@ fn finds_the_tls_mode_of_a_listener() {
         let listener = format!("{{name: a, port: 443, protocol: HTTPS, tls: {{{tls}}}}}");
         let spec =
             format!("spec: {{gatewayClassName: istio, listeners: [{listener}], tls: {{frontend: {{{frontend}}}}}}}");
-        let tls = fact_as!(Gateway, &object(API, "Gateway", &spec)).listeners.remove(0).tls.expect("TLS");
-        (tls.mode, tls.certificates)
+        let gateway = fact_as!(Gateway, &object(API, "Gateway", &spec));
+        let listener = &gateway.listeners[0];
+        (gateway.find_tls_mode(listener).expect("TLS"), listener.tls.clone().expect("TLS").certificates)
     };
     let (secret, own) = ("certificateRefs: [{name: shop}]", vec![key("edge", "shop")]);
     let validation = "validation: {caCertificateRefs: [{group: '', kind: ConfigMap, name: ca}]}";
@@ -115,20 +118,25 @@ fn keeps_quiet_about_the_defaults_of_the_api_server() {
     assert_eq!((listener.namespaces, listener.kinds), (RouteNamespaces::Same, Some(vec![])));
     assert_eq!(marks(&text), []);
     let open = text.replace("from: None", "from: All");
-    assert_eq!(marks(&open), [("spec.allowedListeners.namespaces.from".to_owned(), FieldScope::Gateway)]);
+    assert_eq!([&text, &open].map(|text| fact_as!(Gateway, text).set_namespaces), [None, Some(RouteNamespaces::All)]);
 }
 
 #[test]
 fn reads_the_gateways_and_hostnames_of_routes() {
     let spec = "spec: {hostnames: [shop.example.com], rules: [{backendRefs: [{name: web, port: 80}]}], parentRefs: [
-        {kind: ListenerSet, name: more}, {name: public, namespace: door, sectionName: https}]}";
+        {kind: XListenerSet, name: more}, {name: public, namespace: door, sectionName: https}]}";
     for kind in ["HTTPRoute", "GRPCRoute", "TLSRoute"] {
         let fact = fact(&object(API, kind, spec));
         let (Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TLSRoute(route)) = &fact else {
             panic!("{fact:?}")
         };
-        let parent =
-            GatewayParent { position: 1, key: key("door", "public"), section: Some("https".into()), port: None };
+        let parent = GatewayParent {
+            position: 1,
+            kind: Kind::Gateway,
+            key: key("door", "public"),
+            section: Some("https".into()),
+            port: None,
+        };
         assert_eq!((&route.gateways[..], &*route.hostnames[0]), (&[parent][..], "shop.example.com"));
         assert!(fact.is_only_for_gateways());
     }
@@ -246,7 +254,7 @@ fn keeps_nothing_of_a_secret_but_its_name() {
 
 #[test]
 fn stores_no_header_value_and_reads_the_routes_of_older_tapes() {
-    let store = |route: serde_json::Value| {
+    let store = |route: Value| {
         let object = json!({"metadata": {"name": "a", "namespace": "b"}, "spec": {"http": [route]}});
         serde_json::to_string(&ObjectKind::VirtualService.decode(object).expect("an object")).expect("JSON")
     };

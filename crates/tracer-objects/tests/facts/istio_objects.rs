@@ -193,7 +193,7 @@ fn ignores_routes_for_other_parents_and_invalid_routes() {
     let to_service = "group: '', kind: Service, name: web";
     let valid = fact_as!(HTTPRoute, &route(to_service, "URLRewrite"));
     assert_eq!(valid.parents.len(), 1);
-    let for_set = read(&route("kind: ListenerSet, name: ingress", "URLRewrite")).expect("readable facts");
+    let for_set = read(&route("kind: XListenerSet, name: ingress", "URLRewrite")).expect("readable facts");
     assert!(for_set.deltas.iter().any(|delta| matches!(delta, Delta::Remove(Kind::HTTPRoute, _))));
     let invalid = route(to_service, "ExtensionRef");
     let (facts, unread) = facts_and_unread(&invalid);

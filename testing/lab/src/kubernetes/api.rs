@@ -141,7 +141,7 @@ const EXTENSIONS: &str = "extensions.istio.io";
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
 const RBAC: &str = "rbac.authorization.k8s.io";
 
-const RESOURCES: [Resource; 43] = [
+const RESOURCES: [Resource; 44] = [
     Resource(CORE, "Namespace", "namespaces", None, false),
     Resource(CORE, "Node", "nodes", Some("minions"), false),
     Resource(CORE, "Pod", "pods", None, true),
@@ -174,6 +174,7 @@ const RESOURCES: [Resource; 43] = [
     Resource(GATEWAY_API, "TLSRoute", "tlsroutes", None, true),
     Resource(GATEWAY_API, "Gateway", "gateways", None, true),
     Resource(GATEWAY_API, "GatewayClass", "gatewayclasses", None, false),
+    Resource(GATEWAY_API, "ListenerSet", "listenersets", None, true),
     Resource(GATEWAY_API, "ReferenceGrant", "referencegrants", None, true),
     Resource(NETWORKING, "Gateway", "gateways", None, true),
     Resource("networking.k8s.io", "Ingress", "ingresses", Some("ingress"), true),

@@ -21,6 +21,9 @@ const GATEWAYS: &str = "
 ---
 {apiVersion: gateway.networking.k8s.io/v1, kind: ReferenceGrant, metadata: {name: door, namespace: edge}, spec: {}}
 ---
+{apiVersion: gateway.networking.k8s.io/v1, kind: ListenerSet, metadata: {name: door, namespace: edge},
+ spec: {parentRef: {name: door}, listeners: [{name: more, port: 8081, protocol: HTTP}]}}
+---
 {apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: door, namespace: edge}, spec: {rules: [{host: a.b}]}}
 ";
 

@@ -7,6 +7,7 @@ use crate::names::{Destination, DestinationHost, DestinationPort, OUTSIDE_ADDRES
 use tracer_api::Gap;
 use tracer_istio::gap::GapKind;
 use tracer_istio::gateway_calls::{GatewayEntry, find_entries, find_foreign_entries, list_hosts};
+use tracer_istio::mesh::gateway::orphans::find_gateways_without_pod;
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Endpoint;
 use tracer_istio::walk::outcome::CallSource;
@@ -45,6 +46,15 @@ impl CallQuestion {
             of_ports.max_by_key(|entries| entries.first().map(|entry| entry.is_routed)).unwrap_or_default()
         };
         let (mut entries, mut notes, mut gaps) = (find(host), Vec::new(), find_foreign_gaps(index, host));
+        if entries.is_empty() {
+            gaps.extend(find_gateways_without_pod(index, host, NOW).iter().take(MAX_NEAREST).map(|gateway| {
+                Gap::new(
+                    GapKind::Gateway,
+                    format!("{gateway} among the facts, so its server for {host} is not simulated"),
+                )
+                .with_remedy("add the manifests of the gateway's Deployment and Service to the facts")
+            }));
+        }
         if !gaps.is_empty() {
             entries.retain(|entry| entry.is_routed);
         } else if entries.is_empty() {

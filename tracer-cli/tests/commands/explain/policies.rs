@@ -36,12 +36,12 @@ fn names_the_rule_that_denies_a_request() {
     assert!(allowed["reason"] == "host-matched" && text_set(&allowed["caveats"]).is_empty(), "{allowed}");
 }
 
-/// If a route rewrites the request, mesh-tracer does not know which URL path the destination receives.
+/// If the expression of a rewrite cannot be evaluated, the path that the destination receives is unknown.
 #[test]
 fn reports_that_a_denial_depends_on_the_path() {
     let deny = "action: DENY, rules: [{to: [{operation: {paths: ['/admin*']}}]}]";
     let policy = object("security.istio.io/v1", "AuthorizationPolicy", deny);
-    let rewrite = "hosts: [db], http: [{rewrite: {uri: /v2/}, route: [{destination: {host: db}}]}]";
+    let rewrite = "hosts: [db], http: [{rewrite: {uriRegexRewrite: {match: '(', rewrite: /v2/}}, route: [{destination: {host: db}}]}]";
     let answer = request_path(&[&policy, &object("networking.istio.io/v1", "VirtualService", rewrite)], "/shop");
     let expected = "AuthorizationPolicy data/guard selects db-0 and may deny the call: that depends on the path";
     assert_eq!(text_set(&answer["caveats"]), [expected].into(), "{answer}");
@@ -67,7 +67,8 @@ fn refuses_a_request_without_a_required_token() {
 
 #[test]
 fn reports_that_the_token_of_a_rewritten_request_is_unknown() {
-    let rewrite = "hosts: [db], http: [{rewrite: {uri: /v2/}, route: [{destination: {host: db}}]}]";
+    let rewrite =
+        "hosts: [db], http: [{headers: {request: {set: {authorization: a}}}, route: [{destination: {host: db}}]}]";
     let route = object("networking.istio.io/v1", "VirtualService", rewrite);
     let expected = "RequestAuthentication data/guard selects db-0 and may reject the token";
     for (spec, is_named) in

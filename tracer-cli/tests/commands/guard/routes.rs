@@ -92,3 +92,41 @@ fn notes_that_http1_loses_trailers() {
     explain("", call).expect(0, &["note: the proxy drops trailers"], &[]);
     explain("", CALL).expect(0, &[], &["trailers"]);
 }
+
+#[test]
+fn names_the_gateway_that_lacks_a_pod() {
+    let server = "{port: {number: 80, name: http, protocol: HTTP}, hosts: [shop.example]}";
+    let gateway = object(ISTIO, "Gateway", &format!("selector: {{istio: ingress}}, servers: [{server}]"));
+    explain(&gateway, "--to http://shop.example/").expect(0, &["Gateway shop/site selects no"], &["check the name"]);
+    explain(&gateway, "--to http://other.example/").expect(0, &["check the name"], &["shop/site"]);
+}
+
+#[test]
+fn guards_the_routes_of_a_listener_set_on_its_own_port() {
+    let listeners =
+        |port: u16| format!("listeners: [{{name: http, port: {port}, protocol: HTTP, hostname: shop.example}}]");
+    let gateway = |from: &str| {
+        object(
+            API,
+            "Gateway",
+            &format!("gatewayClassName: istio, allowedListeners: {{namespaces: {{from: {from}}}}}, {}", listeners(80)),
+        )
+    };
+    let set = object(API, "ListenerSet", &format!("parentRef: {{name: site}}, {}", listeners(81)))
+        + &object(
+            API,
+            "HTTPRoute",
+            "parentRefs: [{kind: ListenerSet, name: site}], rules: [{backendRefs: [{name: web, port: 80}]}]",
+        );
+    explain(&(gateway("Same") + &set), "--to http://shop.example:81/ --fail-on rejected").expect(
+        0,
+        &["ListenerSet shop/site"],
+        &[],
+    );
+    let [same, all, none] = ["Same", "All", "None"].map(|from| format!("{SHOP}{}{set}", gateway(from)));
+    let files = [("same.yaml", &*same), ("all.yaml", &*all), ("none.yaml", &*none)];
+    run(&files, &["analyze", "-f", "same.yaml"]).expect(0, &[], &["not simulated"]);
+    run(&files, &["analyze", "-f", "none.yaml"]).expect(1, &["spec.allowedListeners"], &[]);
+    run(&files, &["impact", "--base", "same.yaml", "-f", "all.yaml"]).expect(0, &[], &[]);
+    run(&files, &["impact", "--base", "same.yaml", "-f", "none.yaml"]).expect(1, &["shop.example:81"], &[]);
+}

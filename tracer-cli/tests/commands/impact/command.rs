@@ -289,7 +289,7 @@ spec:
         "warning: these objects are not evaluated, nor are their pods if they create any: Secret (1)\n",
         "warning: Sidecar data/none does not exist, so nothing is deleted\n",
         "warning: Node new is not evaluated, because it is new and has no address yet\n",
-        "warning: HTTPRoute data/web: spec.rules has an unsupported filter, match or backend, so the route is ignored\n",
+        "warning: HTTPRoute data/web: spec.rules \"the filter ExtensionRef\" is not supported by istiod, so the route is ignored\n",
     ] {
         assert!(log.contains(warning), "{warning:?} is not in {log}");
     }

@@ -91,7 +91,7 @@ fn names_the_unsimulated_objects_that_concern_a_call() {
         call(object("extensions.istio.io/v1alpha1", "TrafficExtension", "shop/lua", &spec))
     };
     let with_tls = tls("name: web");
-    assert!(with_tls["class"] == "undetermined" && has_caveat(&with_tls, "BackendTLSPolicy shop/tls"), "{with_tls}");
+    assert!(with_tls["security"] == "tls" && has_caveat(&with_tls, "BackendTLSPolicy shop/tls"), "{with_tls}");
     assert!(has_caveat(&lua(""), "TrafficExtension shop/lua"));
     for unaffected in [tls("name: other"), tls("name: web, sectionName: other"), lua("app: other")] {
         assert_eq!((&unaffected["reason"], &unaffected["caveats"]), (&json!("service-vip"), &json!([])));

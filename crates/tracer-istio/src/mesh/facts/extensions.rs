@@ -1,4 +1,4 @@
-//! The kinds whose effect is not simulated: EnvoyFilter, WasmPlugin, TrafficExtension, ProxyConfig and BackendTLSPolicy.
+//! The kinds whose effect is not simulated: EnvoyFilter, WasmPlugin, TrafficExtension and ProxyConfig.
 //! If such an object may affect a call, `explain` names the object as a caveat.
 
 use super::{Labels, ObjectKey, PolicyTarget};
@@ -86,22 +86,6 @@ pub struct TrafficSelector {
     pub context: PatchContext,
     /// Empty: all ports.
     pub ports: Vec<u16>,
-}
-
-/// The kind `BackendTLSPolicy` of the Gateway API. istiod turns it into a DestinationRule with the TLS mode SIMPLE.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BackendTlsPolicy {
-    pub key: ObjectKey,
-    pub targets: Vec<BackendTlsTarget>,
-}
-
-/// A Service or ServiceEntry in the namespace of a [`BackendTlsPolicy`].
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BackendTlsTarget {
-    pub kind: Name,
-    pub name: Name,
-    /// The name of a port. `None`: all ports.
-    pub port: Option<Name>,
 }
 
 /// The kind `ProxyConfig`. Its variables are among the fields that are unknown or not simulated.

@@ -38,6 +38,21 @@ pub struct ServerTls {
     pub https_redirect: bool,
     /// The Secrets in `credentialName` or `credentialNames`. Empty if the certificate comes from elsewhere, such as a file.
     pub credentials: Vec<Name>,
+    pub demand: TlsDemand,
+}
+
+/// What the versions and ciphers of a server demand of its clients.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TlsDemand {
+    /// Nothing beyond Envoy's defaults.
+    Usual,
+    Tls13,
+    /// One of some ciphers, unless the client has TLS 1.3. Current clients meet this demand.
+    Ciphers,
+    /// TLS 1.2 with a cipher that is not among Envoy's defaults.
+    OldCiphers,
+    /// A version below TLS 1.2, or a minimum above the maximum.
+    NoCurrentVersion,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -64,11 +79,61 @@ pub struct Gateway {
     pub services: Vec<Name>,
     /// In the order of `spec.listeners`.
     pub listeners: Vec<GatewayListener>,
+    /// The namespaces whose ListenerSets may add listeners. `None`: no namespace.
+    pub set_namespaces: Option<RouteNamespaces>,
+    /// `tls.frontend`: the entries for single ports, and then the default.
+    pub client_checks: Vec<ClientCheck>,
     /// The IP addresses and DNS names in `status.addresses`.
     pub addresses: Vec<Name>,
     /// The label `istio.io/waypoint-for`.
     pub waypoint_for: Option<Name>,
     pub manager: Option<Manager>,
+}
+
+/// How the listeners of a port check the certificates of clients.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ClientCheck {
+    /// `None`: all other ports.
+    pub port: Option<u16>,
+    /// `None` if clients need no certificate.
+    pub authority: Option<AuthorityRef>,
+    pub is_optional: bool,
+}
+
+/// A reference to the certificate of an authority. An empty namespace stands for that of the referring object.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum AuthorityRef {
+    ConfigMap(ObjectKey),
+    Secret(ObjectKey),
+    /// istiod refuses the reference. The text says why.
+    Invalid(Name),
+}
+
+/// The Gateway API's kind `ListenerSet`: further listeners for a Gateway.
+#[derive(Clone, PartialEq, Debug)]
+pub struct ListenerSet {
+    pub key: ObjectKey,
+    pub created: Timestamp,
+    pub gateway: ObjectKey,
+    pub listeners: Vec<GatewayListener>,
+}
+
+impl Gateway {
+    /// Returns the check of clients' certificates that applies to a listener (`resolveGatewayTLS`, `buildTLS`).
+    pub(crate) fn find_client_check(&self, listener: &GatewayListener) -> Option<&ClientCheck> {
+        listener.tls.as_ref().filter(|tls| !tls.certificates.is_empty())?;
+        let check = self.client_checks.iter().find(|check| check.port.is_none_or(|port| port == listener.port));
+        check.filter(|check| check.authority.is_some())
+    }
+
+    /// Returns how a listener of this Gateway or of its ListenerSets handles TLS.
+    pub fn find_tls_mode(&self, listener: &GatewayListener) -> Option<ServerTlsMode> {
+        Some(match (listener.tls.as_ref()?.mode, self.find_client_check(listener)) {
+            (ServerTlsMode::Simple, Some(check)) if check.is_optional => ServerTlsMode::OptionalMutual,
+            (ServerTlsMode::Simple, Some(_)) => ServerTlsMode::Mutual,
+            (mode, _) => mode,
+        })
+    }
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -89,10 +154,11 @@ pub struct GatewayListener {
 /// The `tls` of a listener.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListenerTls {
-    /// The mode that follows from `mode`, Istio's `options` and the Gateway's `tls.frontend` (`buildTLS`).
+    /// The mode that follows from `mode` and Istio's `options`. [`Gateway::find_tls_mode`] completes it.
     pub mode: ServerTlsMode,
     /// The Secrets in `certificateRefs`. Empty if the mode needs none.
     pub certificates: Vec<ObjectKey>,
+    pub demand: TlsDemand,
 }
 
 /// The namespaces whose routes a listener accepts.
@@ -129,7 +195,8 @@ pub struct ReferenceGrant {
     pub key: ObjectKey,
     /// The kind and the namespace of the objects that may refer. Only kinds of the Gateway API are listed.
     pub from: Vec<(Kind, Name)>,
-    /// `Kind::Service` or `Kind::Secret`, and the object's name. `None`: all objects of the kind.
+    /// `Kind::Service`, `Kind::Secret` or, for a ConfigMap, `Kind::MeshConfig`, and the object's name. `None`: all objects
+    /// of the kind.
     pub to: Vec<(Kind, Option<Name>)>,
 }
 
@@ -149,4 +216,14 @@ pub struct SecretName {
     pub key: ObjectKey,
     /// Whether its type is `kubernetes.io/tls`.
     pub is_certificate: bool,
+}
+
+impl SecretName {
+    /// The start of the name under which the facts list a ConfigMap with an authority's certificate. istiod serves such a
+    /// ConfigMap as a secret too. No real Secret has a name with capital letters.
+    pub const CONFIG_MAP: &str = "ConfigMap.";
+
+    pub fn is_config_map(&self) -> bool {
+        self.key.name.starts_with(Self::CONFIG_MAP)
+    }
 }

@@ -1,6 +1,6 @@
-//! Routes of the Gateway API.
+//! Routes and policies of the Gateway API.
 
-use super::{HttpMatch, Manager, ObjectKey, RouteEffects, RouteTimeouts, Timestamp};
+use super::{AuthorityRef, ClientTls, HttpMatch, Kind, Manager, ObjectKey, RouteEffects, RouteTimeouts, Timestamp};
 use crate::net::Name;
 use std::sync::Arc;
 
@@ -17,11 +17,13 @@ pub struct GatewayRoute {
     pub manager: Option<Manager>,
 }
 
-/// A Gateway in the `parentRefs` of a route.
+/// A Gateway or a ListenerSet in the `parentRefs` of a route.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GatewayParent {
     /// The position in `parentRefs`.
     pub position: usize,
+    /// `Kind::Gateway` or `Kind::ListenerSet`.
+    pub kind: Kind,
     pub key: ObjectKey,
     /// The name of a listener. `None`: all listeners.
     pub section: Option<Name>,
@@ -98,4 +100,25 @@ pub enum BackendHost {
     Unsimulated(Name),
     /// A kind that Istio does not support as a backend.
     Unsupported,
+}
+
+/// The kind `BackendTLSPolicy` of the Gateway API. istiod turns it into a DestinationRule with the TLS mode SIMPLE.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BackendTlsPolicy {
+    pub key: ObjectKey,
+    pub created: Timestamp,
+    pub targets: Vec<BackendTlsTarget>,
+    /// The `tls` of that DestinationRule.
+    pub tls: ClientTls,
+    /// `None`: the authorities of the system.
+    pub authority: Option<AuthorityRef>,
+}
+
+/// A Service or ServiceEntry in the namespace of a [`BackendTlsPolicy`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BackendTlsTarget {
+    pub kind: Name,
+    pub name: Name,
+    /// The name of a port. `None`: all ports.
+    pub port: Option<Name>,
 }

@@ -1,13 +1,11 @@
 //! Which routes attach to a server, and which backends they may use.
 
 use super::server::AnyServer;
-use crate::mesh::facts::{
-    BackendHost, GatewayListener, GatewayRoute, Kind, Labels, ObjectKey, RouteDestination, RouteNamespaces, Timestamp,
-};
+use crate::mesh::facts::{BackendHost, GatewayListener, GatewayRoute, Kind, ObjectKey, RouteDestination, Timestamp};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::hosts::{hosts_overlap, is_subset_of};
 use crate::mesh::index::{HasCreationTime, Index};
-use crate::mesh::proxy_scope::{ProxyScope, matches_selector};
+use crate::mesh::proxy_scope::ProxyScope;
 use crate::net::Name;
 use std::collections::BTreeSet;
 
@@ -39,7 +37,8 @@ pub(crate) fn check_attachment(
     let source = find_source(scope.index, routes);
     if let Some((kind, route)) = source {
         let listener = server.as_listener().ok_or(Detachment::OtherGateway)?;
-        let mut parents = route.gateways.iter().filter(|parent| parent.key == *server.gateway().1).peekable();
+        let mut parents =
+            route.gateways.iter().filter(|parent| (parent.kind, &parent.key) == server.gateway()).peekable();
         let first = parents.peek().ok_or(Detachment::OtherGateway)?.position;
         if !parents.any(|parent| {
             parent.section.as_ref().is_none_or(|name| *name == listener.name)
@@ -87,7 +86,7 @@ pub(crate) fn find_generating_gateway(name: &str) -> Option<&str> {
 /// Returns the Gateways that routes name.
 pub(crate) fn list_named_gateways(index: &Index, routes: &HostRoutes) -> BTreeSet<(Kind, ObjectKey)> {
     if let Some((_, route)) = find_source(index, routes) {
-        return route.gateways.iter().map(|parent| (Kind::Gateway, parent.key.clone())).collect();
+        return route.gateways.iter().map(|parent| (parent.kind, parent.key.clone())).collect();
     }
     let resolve = |name: &Name| {
         let (namespace, name) = resolve_gateway_name(name, &routes.key.namespace);
@@ -125,24 +124,14 @@ fn takes_kind(server: AnyServer<'_>, listener: &GatewayListener, kind: Kind) -> 
 
 /// Returns whether `allowedRoutes` of a listener in the namespace `home` admits this namespace.
 pub(crate) fn admits_namespace(index: &Index, listener: &GatewayListener, home: &Name, namespace: &Name) -> bool {
-    match &listener.namespaces {
-        RouteNamespaces::Same => home == namespace,
-        RouteNamespaces::All => true,
-        RouteNamespaces::Selector(selector) => {
-            // The API server gives every namespace this label, but a manifest lacks it.
-            let name = (Name::from("kubernetes.io/metadata.name"), namespace.clone());
-            let written = index.namespace(namespace).into_iter().flat_map(|own| own.labels.iter());
-            let labels: Labels = written.filter(|(key, _)| *key != name.0).cloned().chain([name.clone()]).collect();
-            matches_selector(selector, &labels)
-        }
-    }
+    listener.namespaces.admits(index, home, namespace)
 }
 
 /// Returns whether another listener of the same port claims a host of a route (`hostnameAllowedByIsolation`).
 pub(crate) fn is_isolated(server: AnyServer<'_>, route_host: &str) -> bool {
-    let (AnyServer::Api(gateway, _), Some(own)) = (server, server.as_listener()) else { return false };
+    let Some(own) = server.as_listener() else { return false };
     let hostname = own.hostname.as_deref().unwrap_or_default();
-    let others = gateway.listeners.iter().filter(|other| other.port == own.port && other.protocol == own.protocol);
+    let others = server.siblings().iter().filter(|other| other.port == own.port && other.protocol == own.protocol);
     let mut claimed = others.filter_map(|other| other.hostname.as_deref());
     (hostname.is_empty() || hostname.starts_with('*'))
         && claimed.any(|other| other != hostname && other.len() >= hostname.len() && is_subset_of(route_host, other))

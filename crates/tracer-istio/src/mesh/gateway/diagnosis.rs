@@ -3,7 +3,8 @@
 use super::attachment::{Detachment, check_attachment, find_source, resolve_gateway_name};
 use super::certificate::certificate_field;
 use super::listener::{ChainFilter, Omission, PortListener};
-use super::server::{AnyServer, rank_host};
+use super::listener_set::explain_refusal;
+use super::server::{AnyServer, has_service, rank_host};
 use super::virtual_host::find_gateway_host;
 use super::{ObjectField, RouteSummary};
 use crate::mesh::facts::Kind;
@@ -164,6 +165,11 @@ fn explain_omission<'a>(
         Omission::Certificate(why) => {
             return GatewayFault::new(Cause::CertificateMissing, certificate_field(server), why.clone()).at(server);
         }
+        Omission::Authority(why) => {
+            let field =
+                server.parent().map(|gateway| ObjectField::new(Kind::Gateway, &gateway.key, "spec.tls.frontend"));
+            return GatewayFault::new(Cause::AuthorityMissing, field, why.clone()).at(server);
+        }
         Omission::NoRoute => {
             let own = name.or(server.hosts().next().map(|(_, host)| host)).unwrap_or("*");
             let diagnosis = explain_missing_route(scope, &[server], own);
@@ -177,13 +183,29 @@ fn explain_omission<'a>(
     GatewayFault::new(Cause::ServerRefused, field, detail).at(server)
 }
 
-/// Finds a Gateway that has the name and the port, but selects no pod at all.
+/// Finds a ListenerSet that has the name, and that a Gateway of this pod does not admit.
+fn find_refused_set(scope: &ProxyScope<'_>, listener: &PortListener<'_>, name: &str) -> Option<GatewayFault> {
+    let index = scope.index;
+    let refused = index.listener_sets().filter_map(|set| {
+        set.listeners.iter().find_map(|listener| rank_host(listener.hostname.as_ref()?, name))?;
+        let gateway = index.gateway(&set.gateway)?;
+        listener.targets.iter().find(|target| has_service(index, gateway, target.service))?;
+        Some((&set.key, explain_refusal(index, set)?))
+    });
+    let (_, (field, detail)) = refused.min_by_key(|(key, _)| *key)?;
+    Some(GatewayFault::new(Cause::ListenerSetRefused, field, detail))
+}
+
+/// Finds a Gateway that has the name and the port, but selects no pod at all, or a ListenerSet that is not admitted.
 fn find_unselected<'a>(
     scope: &ProxyScope<'a>,
     listener: &PortListener<'a>,
     port: u16,
     name: Option<&str>,
 ) -> Option<GatewayFault> {
+    if let Some(fault) = name.and_then(|name| find_refused_set(scope, listener, name)) {
+        return Some(fault);
+    }
     let index = scope.index;
     let is_called =
         |number| number == port || listener.targets.iter().any(|own| own.port == number && own.target == port);
@@ -285,7 +307,7 @@ pub(crate) fn explain_detachment<'a>(
             let detail = if is_other_api && names_namesake(scope, routes, server) {
                 format!("the Gateway {gateway} belongs to the other API, and takes no {}", kind.name())
             } else {
-                format!("it names {named}, but the host is on the Gateway {gateway}")
+                format!("it names {named}, but the host is on the {} {gateway}", server.gateway().0.api_name())
             };
             (
                 Cause::RouteNotBound,
@@ -314,7 +336,11 @@ pub(crate) fn explain_detachment<'a>(
         Some(Detachment::Invalid) => {
             let mut unread = scope.index.unread_of(kind, key).into_iter().flat_map(|object| &object.values);
             let part = unread.find(|value| value.field == "spec.rules").map_or("a rule", |value| &value.value);
-            (Cause::RouteInvalid, own("spec.rules"), format!("istiod does not support {part}"))
+            (
+                Cause::RouteInvalid,
+                own("spec.rules"),
+                format!("istiod ignores the route, because it does not support {part}"),
+            )
         }
         None if routes.http.is_empty() && !scope.index.delegates_of(key).is_empty() && kind == Kind::VirtualService => {
             let detail = format!(

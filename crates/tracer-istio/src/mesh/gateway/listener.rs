@@ -2,9 +2,9 @@
 //! (`mergeGateways`, `buildGatewayListeners`), and the chain that a connection takes.
 
 use super::attachment::{check_attachment, names_server, rank_routes, shares_host};
-use super::certificate::{Certificate, check_certificate};
+use super::certificate::{Certificate, check_certificate, check_client_authority};
 use super::server::{AnyServer, ServerHost, ServiceTarget, find_servers, find_service_targets, rank_host};
-use crate::mesh::facts::{GatewayListener, L4Match, L4Route, RouteNamespaces, ServerTlsMode};
+use crate::mesh::facts::{L4Match, L4Route, RouteNamespaces, ServerTlsMode};
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::hosts::is_subset_of;
 use crate::mesh::proxy_scope::ProxyScope;
@@ -63,6 +63,8 @@ pub(crate) enum Omission<'a> {
     Bind,
     /// The listener has no certificate. The text says why.
     Certificate(String),
+    /// The authority for the certificates of clients is missing. The text says why.
+    Authority(String),
     NoRoute,
 }
 
@@ -74,8 +76,10 @@ impl<'a> PortListener<'a> {
         let (servers, others): (Vec<_>, Vec<_>) = find_servers(scope, &targets).into_iter().partition(is_here);
         let mut listener = Self { chains: Vec::new(), skipped: Vec::new(), others, targets };
         let mut merged = MergedServers::default();
-        for server in servers {
-            if let Some(omission) = find_own_omission(scope, server, address).or_else(|| merged.add(server).err()) {
+        let conflicts = find_conflicts(&servers);
+        for (server, conflict) in servers.into_iter().zip(conflicts) {
+            let omission = conflict.or_else(|| find_own_omission(scope, server, address));
+            if let Some(omission) = omission.or_else(|| merged.add(server).err()) {
                 listener.skipped.push((server, omission));
             }
         }
@@ -199,20 +203,15 @@ impl<'a> MergedServers<'a> {
 
 /// Returns why a server gives no filter chain, whichever other Gateways there are.
 fn find_own_omission<'a>(scope: &ProxyScope<'a>, server: AnyServer<'a>, address: Endpoint) -> Option<Omission<'a>> {
-    if let (AnyServer::Api(gateway, at), Some(own)) = (server, server.as_listener()) {
-        if let Some(first) = gateway.listeners[..at].iter().position(|other| is_in_conflict(own, other)) {
-            let (other, is_same) = (AnyServer::Api(gateway, first), gateway.listeners[first].protocol == own.protocol);
-            return Some(if is_same && own.protocol != "TCP" {
-                Omission::HostOf(other)
-            } else {
-                Omission::ProtocolOf(other)
-            });
-        }
+    if let Some(own) = server.as_listener() {
         if !matches!(&*own.protocol, "HTTP" | "HTTPS" | "TLS" | "TCP") {
             return Some(Omission::Invalid);
         }
         if let Certificate::Missing(why) = check_certificate(scope, server) {
             return Some(Omission::Certificate(why));
+        }
+        if let Certificate::Missing(why) = check_client_authority(scope.index, server) {
+            return Some(Omission::Authority(why));
         }
     }
     let needs_tls = ["HTTPS", "TLS"].iter().any(|name| server.protocol().eq_ignore_ascii_case(name));
@@ -224,10 +223,29 @@ fn find_own_omission<'a>(scope: &ProxyScope<'a>, server: AnyServer<'a>, address:
     omissions.into_iter().find_map(|(applies, omission)| applies.then_some(omission))
 }
 
-/// Returns whether two listeners of one Gateway exclude each other (`listenersDistinct`).
-fn is_in_conflict(one: &GatewayListener, other: &GatewayListener) -> bool {
-    let has_hosts = |listener: &GatewayListener| !matches!(&*listener.protocol, "TCP" | "UDP");
-    one.port == other.port && !(has_hosts(one) && has_hosts(other) && one.hostname != other.hostname)
+/// Returns for each server the conflict that it loses to another listener of its Gateway. The Gateway's own listeners
+/// come first, and then those of its oldest ListenerSet (`ComputeGatewayListenerConflicts`).
+fn find_conflicts<'a>(servers: &[AnyServer<'a>]) -> Vec<Option<Omission<'a>>> {
+    let mut order: Vec<usize> = (0..servers.len()).filter(|at| servers[*at].parent().is_some()).collect();
+    order.sort_unstable_by_key(|at| match servers[*at] {
+        AnyServer::Set(_, set, position) => (Some((set.created, &set.key)), position),
+        AnyServer::Api(_, position) | AnyServer::Istio(_, position) => (None, position),
+    });
+    let has_hosts = |server: AnyServer<'_>| !matches!(server.protocol(), "TCP" | "UDP");
+    // The first listener of each port, without a host, and the first one for each of its hosts.
+    let (mut winners, mut conflicts) = (HashMap::default(), vec![None; servers.len()]);
+    for at in order {
+        let server = servers[at];
+        let port = (server.parent().map(|gateway| &gateway.key), server.port());
+        let mut winner = *winners.entry((port, None)).or_insert(server);
+        if has_hosts(winner) && has_hosts(server) {
+            winner = *winners.entry((port, server.hosts().next())).or_insert(server);
+        }
+        let is_by_host = has_hosts(server) && winner.protocol() == server.protocol();
+        let omission = if is_by_host { Omission::HostOf(winner) } else { Omission::ProtocolOf(winner) };
+        conflicts[at] = (!winner.is_same(server)).then_some(omission);
+    }
+    conflicts
 }
 
 /// Returns the objects with `tcp` or `tls` routes that attach to a server, in istiod's order.

@@ -3,6 +3,7 @@
 use super::ObjectField;
 use super::attachment::{Detachment, check_attachment, list_named_gateways, shares_host};
 use super::diagnosis::{GatewayFault, explain_detachment};
+use super::listener_set::explain_refusal;
 use super::server::{AnyServer, find_controller, find_gateways, find_servers, find_service_targets, is_of_istio};
 use super::virtual_host::has_http_routes;
 use crate::mesh::facts::{Gateway, Kind, ObjectKey};
@@ -12,7 +13,7 @@ use crate::mesh::index::Index;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::net::{Ktime, Name};
 use crate::verdict::Cause;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// A Gateway that no simulated pod serves, or a route that one of its Gateways does not take.
@@ -61,14 +62,25 @@ pub fn find_orphans(index: &Index, as_of: Ktime) -> Vec<Orphan> {
         ((Kind::Gateway, own.key.clone()), Some(fault).filter(|_| !is_waypoint(index, own)))
     });
     // Each Gateway, with its fault if it has no pod.
-    let known: BTreeMap<_, _> = of_istio.chain(of_api).collect();
-    let by_name: BTreeMap<_, _> = known.keys().map(|gateway| (&gateway.1.name, gateway)).collect();
+    let mut known: BTreeMap<_, _> = of_istio.chain(of_api).collect();
     let mut orphans = Vec::new();
     for ((kind, key), fault) in known.iter().filter(|(gateway, _)| !served.contains_key(gateway)) {
         let path = if *kind == Kind::Gateway { "spec.gatewayClassName" } else { "spec.selector" };
         let (object, gateway) = (ObjectField::new(*kind, key, path), (*kind, key.clone()));
         orphans.extend(fault.clone().map(|fault| Orphan { object, gateway, fault }));
     }
+    // The routes of a ListenerSet share its fate, and that of its Gateway.
+    for set in index.listener_sets() {
+        let fault = match (known.get(&(Kind::Gateway, set.gateway.clone())), explain_refusal(index, set)) {
+            (Some(Some(OrphanFault::NoPod)), Some((field, detail))) => {
+                Some(OrphanFault::Detached { cause: Cause::ListenerSetRefused, field, detail })
+            }
+            (Some(fault), _) => fault.clone(),
+            (None, _) => Some(OrphanFault::NoPod),
+        };
+        known.insert((Kind::ListenerSet, set.key.clone()), fault);
+    }
+    let by_name: BTreeMap<_, _> = known.keys().map(|gateway| (&gateway.1.name, gateway)).collect();
     let all: BTreeMap<_, _> = index.routes_of_gateways().map(|routes| (routes.object(), routes)).collect();
     for ((kind, key), routes) in all {
         let path = if routes.is_gateway_api() { "spec.parentRefs" } else { "spec.gateways" };
@@ -83,6 +95,17 @@ pub fn find_orphans(index: &Index, as_of: Ktime) -> Vec<Orphan> {
             orphans.extend(fault.map(|fault| Orphan { object: ObjectField::new(kind, key, path), gateway, fault }));
         }
     }
+    orphans
+}
+
+/// Returns the Gateways that have a server for a host, but no pod.
+pub fn find_gateways_without_pod(index: &Index, host: &str, as_of: Ktime) -> Vec<Orphan> {
+    let with_host = AnyServer::all(index).filter(|server| server.has_host(host));
+    let with_host: BTreeSet<_> = with_host
+        .map(|server| server.parent().map_or(server.gateway(), |parent| (Kind::Gateway, &parent.key)))
+        .collect();
+    let mut orphans = find_orphans(index, as_of);
+    orphans.retain(|Orphan { object, .. }| with_host.contains(&(object.kind, &object.key)));
     orphans
 }
 
@@ -119,7 +142,7 @@ impl fmt::Display for Orphan {
         let subject = if object.kind == *kind {
             format!("Gateway {key}")
         } else {
-            format!("{} {} names the Gateway {key}, which", object.kind_name(), object.key)
+            format!("{} {} names the {} {key}, which", object.kind_name(), object.key, kind.api_name())
         };
         match fault {
             OrphanFault::NoPod if *kind == Kind::IstioGateway => write!(f, "{subject} selects no gateway's pod"),
@@ -127,6 +150,11 @@ impl fmt::Display for Orphan {
             OrphanFault::UnknownGateway { namesake: None } => write!(f, "{subject} is not among the objects"),
             OrphanFault::UnknownGateway { namesake: Some((own, other)) } if own == kind => {
                 write!(f, "{subject} is not among the objects (did you mean {other}?)")
+            }
+            OrphanFault::UnknownGateway { namesake: Some((found, other)) }
+                if [found, kind].contains(&&Kind::ListenerSet) =>
+            {
+                write!(f, "{subject} is not among the objects; {other} is a {}", found.api_name())
             }
             OrphanFault::UnknownGateway { namesake: Some((_, other)) } => {
                 write!(f, "{subject} is not among the objects; the Gateway {other} belongs to the other API")

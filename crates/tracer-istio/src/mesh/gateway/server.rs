@@ -2,7 +2,10 @@
 //! (`gateway_collection.go`), so one type stands for both.
 
 use super::ObjectField;
-use crate::mesh::facts::{Gateway, GatewayListener, GatewayServer, IstioGateway, Kind, ObjectKey, Pod, ServerTlsMode};
+use super::listener_set::find_listener_sets;
+use crate::mesh::facts::{
+    Gateway, GatewayListener, GatewayServer, IstioGateway, Kind, ListenerSet, ObjectKey, Pod, ServerTlsMode, TlsDemand,
+};
 use crate::mesh::index::{HasCreationTime, Index};
 use crate::mesh::protocol::Protocol;
 use crate::mesh::proxy_scope::{ProxyScope, is_discovered};
@@ -18,6 +21,7 @@ const CONTROLLER: &str = "istio.io/gateway-controller";
 pub(crate) enum AnyServer<'a> {
     Istio(&'a IstioGateway, usize),
     Api(&'a Gateway, usize),
+    Set(&'a Gateway, &'a ListenerSet, usize),
 }
 
 /// A host of a server, with the namespace whose VirtualServices may use it. `None`: all namespaces.
@@ -40,30 +44,58 @@ impl<'a> AnyServer<'a> {
         (0..gateway.listeners.len()).map(move |at| Self::Api(gateway, at))
     }
 
+    /// Returns the listeners of a Gateway, and then those of its ListenerSets. The earlier one wins a conflict.
+    pub(crate) fn with_sets(index: &'a Index, gateway: &'a Gateway) -> impl Iterator<Item = Self> {
+        let of_set = move |set: &'a ListenerSet| (0..set.listeners.len()).map(move |at| Self::Set(gateway, set, at));
+        Self::of_api(gateway).chain(find_listener_sets(index, gateway).into_iter().flat_map(of_set))
+    }
+
     /// Returns the servers of all Gateways that istiod handles, whichever pods they select.
     pub(crate) fn all(index: &'a Index) -> impl Iterator<Item = Self> {
-        let api = index.gateways().filter(|gateway| is_of_istio(index, gateway)).flat_map(Self::of_api);
+        let api = index
+            .gateways()
+            .filter(|gateway| is_of_istio(index, gateway))
+            .flat_map(|gateway| Self::with_sets(index, gateway));
         index.istio_gateways().flat_map(Self::of_istio).chain(api)
     }
 
     pub(crate) fn as_istio(self) -> Option<&'a GatewayServer> {
         match self {
             Self::Istio(gateway, at) => gateway.servers.get(at),
-            Self::Api(..) => None,
+            Self::Api(..) | Self::Set(..) => None,
         }
     }
 
     pub(crate) fn as_listener(self) -> Option<&'a GatewayListener> {
         match self {
             Self::Istio(..) => None,
-            Self::Api(gateway, at) => gateway.listeners.get(at),
+            Self::Api(_, at) | Self::Set(_, _, at) => self.siblings().get(at),
         }
     }
 
+    /// Returns all listeners of the object that has this one.
+    pub(crate) fn siblings(self) -> &'a [GatewayListener] {
+        match self {
+            Self::Istio(..) => &[],
+            Self::Api(gateway, _) => &gateway.listeners,
+            Self::Set(_, set, _) => &set.listeners,
+        }
+    }
+
+    /// Returns the Gateway of the Gateway API whose pods serve this listener.
+    pub(crate) fn parent(self) -> Option<&'a Gateway> {
+        match self {
+            Self::Istio(..) => None,
+            Self::Api(gateway, _) | Self::Set(gateway, ..) => Some(gateway),
+        }
+    }
+
+    /// Returns the object that has the server, and that its routes name.
     pub(crate) fn gateway(self) -> (Kind, &'a ObjectKey) {
         match self {
             Self::Istio(gateway, _) => (Kind::IstioGateway, &gateway.key),
             Self::Api(gateway, _) => (Kind::Gateway, &gateway.key),
+            Self::Set(_, set, _) => (Kind::ListenerSet, &set.key),
         }
     }
 
@@ -71,14 +103,14 @@ impl<'a> AnyServer<'a> {
     pub(crate) fn path(self) -> String {
         match self {
             Self::Istio(_, at) => format!("spec.servers[{at}]"),
-            Self::Api(_, at) => format!("spec.listeners[{at}]"),
+            Self::Api(_, at) | Self::Set(_, _, at) => format!("spec.listeners[{at}]"),
         }
     }
 
     /// Returns a field of the server, by its path in each of the two kinds, such as `.hosts` and `.hostname`.
     pub(crate) fn field(self, of_istio: &str, of_api: &str) -> ObjectField {
         let (kind, key) = self.gateway();
-        ObjectField::new(kind, key, self.path() + if kind == Kind::Gateway { of_api } else { of_istio })
+        ObjectField::new(kind, key, self.path() + if kind == Kind::IstioGateway { of_istio } else { of_api })
     }
 
     pub(crate) fn hosts_field(self) -> ObjectField {
@@ -88,14 +120,14 @@ impl<'a> AnyServer<'a> {
     pub(crate) fn port(self) -> u16 {
         match self {
             Self::Istio(gateway, at) => gateway.servers[at].port,
-            Self::Api(gateway, at) => gateway.listeners[at].port,
+            Self::Api(_, at) | Self::Set(_, _, at) => self.siblings()[at].port,
         }
     }
 
     pub(crate) fn protocol(self) -> &'a str {
         match self {
             Self::Istio(gateway, at) => &gateway.servers[at].protocol,
-            Self::Api(gateway, at) => &gateway.listeners[at].protocol,
+            Self::Api(_, at) | Self::Set(_, _, at) => &self.siblings()[at].protocol,
         }
     }
 
@@ -108,9 +140,14 @@ impl<'a> AnyServer<'a> {
     pub(crate) fn tls_mode(self) -> Option<ServerTlsMode> {
         let mode = match self {
             Self::Istio(gateway, at) => gateway.servers[at].tls.as_ref().map(|tls| tls.mode),
-            Self::Api(gateway, at) => gateway.listeners[at].tls.as_ref().map(|tls| tls.mode),
+            Self::Api(gateway, at) | Self::Set(gateway, _, at) => gateway.find_tls_mode(&self.siblings()[at]),
         };
         mode.filter(|_| !self.is_plain_http())
+    }
+
+    pub(crate) fn tls_demand(self) -> TlsDemand {
+        let of_istio = self.as_istio().and_then(|server| Some(server.tls.as_ref()?.demand));
+        of_istio.or_else(|| Some(self.as_listener()?.tls.as_ref()?.demand)).unwrap_or(TlsDemand::Usual)
     }
 
     pub(crate) fn ends_tls(self) -> bool {
@@ -149,7 +186,7 @@ impl<'a> AnyServer<'a> {
         let targets = targets.iter().filter(|own| own.port == self.port());
         match self {
             Self::Istio(..) => vec![targets.map(|own| own.target).next().unwrap_or(self.port())],
-            Self::Api(gateway, _) => {
+            Self::Api(gateway, _) | Self::Set(gateway, ..) => {
                 targets.filter(|own| has_service(index, gateway, own.service)).map(|own| own.target).collect()
             }
         }
@@ -164,8 +201,7 @@ impl<'a> AnyServer<'a> {
     pub(crate) fn is_same(self, other: Self) -> bool {
         match (self, other) {
             (Self::Istio(one, at), Self::Istio(other, other_at)) => std::ptr::eq(one, other) && at == other_at,
-            (Self::Api(one, at), Self::Api(other, other_at)) => std::ptr::eq(one, other) && at == other_at,
-            _ => false,
+            _ => self.as_listener().zip(other.as_listener()).is_some_and(|(one, other)| std::ptr::eq(one, other)),
         }
     }
 }
@@ -197,7 +233,7 @@ pub fn is_of_istio(index: &Index, gateway: &Gateway) -> bool {
     find_controller(index, gateway) == Some(CONTROLLER)
 }
 
-fn has_service(index: &Index, gateway: &Gateway, service: &RegistryService) -> bool {
+pub(super) fn has_service(index: &Index, gateway: &Gateway, service: &RegistryService) -> bool {
     let namespace = &gateway.key.namespace;
     service.key.namespace == *namespace
         && gateway.services.iter().any(|name| index.domain().resolve_short_name(name, namespace) == service.hostname)
@@ -238,12 +274,15 @@ pub(crate) fn find_servers<'a>(scope: &ProxyScope<'a>, targets: &[ServiceTarget<
     let istio = index.istio_gateways().filter(|gateway| {
         gateway.selector.selects(&pod.labels) && (!is_scoped || gateway.key.namespace == pod.key.namespace)
     });
-    let mut servers: Vec<_> =
-        istio.flat_map(AnyServer::of_istio).chain(api.into_iter().flat_map(AnyServer::of_api)).collect();
+    let mut servers: Vec<_> = istio
+        .flat_map(AnyServer::of_istio)
+        .chain(api.into_iter().flat_map(|gateway| AnyServer::with_sets(index, gateway)))
+        .collect();
     servers.retain(|server| is_discovered(index, scope.mesh, &server.gateway().1.namespace));
     servers.sort_by_key(|server| match *server {
         AnyServer::Istio(gateway, _) => (gateway.creation_order(), ""),
         AnyServer::Api(gateway, at) => (gateway.creation_order(), &*gateway.listeners[at].name),
+        AnyServer::Set(_, set, at) => (set.creation_order(), &*set.listeners[at].name),
     });
     servers
 }

@@ -3,8 +3,8 @@
 use super::Index;
 use super::maps::{NamespaceMap, ObjectMap};
 use crate::mesh::facts::{
-    DestinationRule, Fact, Gateway, GatewayClass, Ingress, IstioGateway, Kind, ObjectKey, Pod, ReferenceGrant,
-    SecretName,
+    BackendTlsPolicy, DestinationRule, Fact, Gateway, GatewayClass, Ingress, IstioGateway, Kind, ListenerSet,
+    ObjectKey, Pod, ReferenceGrant, SecretName,
 };
 use std::sync::Arc;
 
@@ -60,6 +60,7 @@ macro_rules! gateway_table {
 gateway_table! {
     istio_gateways: IstioGateway(IstioGateway),
     gateways: Gateway(Gateway),
+    sets: ListenerSet(ListenerSet),
     classes: GatewayClass(GatewayClass),
     grants: ReferenceGrant(ReferenceGrant),
     ingresses: Ingress(Ingress),
@@ -72,6 +73,7 @@ macro_rules! gateway_kind {
     ($enum:ident $(($inner:pat))?) => {
         $enum::IstioGateway$(($inner))?
             | $enum::Gateway$(($inner))?
+            | $enum::ListenerSet$(($inner))?
             | $enum::GatewayClass$(($inner))?
             | $enum::ReferenceGrant$(($inner))?
             | $enum::Ingress$(($inner))?
@@ -89,6 +91,10 @@ impl Index {
         self.destination_rules.iter().map(AsRef::as_ref)
     }
 
+    pub(crate) fn all_backend_tls_policies(&self) -> impl Iterator<Item = &BackendTlsPolicy> {
+        self.backend_tls_policies.iter().map(AsRef::as_ref)
+    }
+
     pub fn istio_gateways(&self) -> impl Iterator<Item = &IstioGateway> {
         self.gateways.istio_gateways.iter().map(AsRef::as_ref)
     }
@@ -104,6 +110,19 @@ impl Index {
 
     pub fn gateway(&self, key: &ObjectKey) -> Option<&Gateway> {
         self.gateways.gateways.get(key).map(AsRef::as_ref)
+    }
+
+    pub fn listener_sets(&self) -> impl Iterator<Item = &ListenerSet> {
+        self.gateways.sets.iter().map(AsRef::as_ref)
+    }
+
+    pub fn listener_set(&self, key: &ObjectKey) -> Option<&ListenerSet> {
+        self.gateways.sets.get(key).map(AsRef::as_ref)
+    }
+
+    /// Returns whether the facts list the ConfigMaps with authorities' certificates of a namespace. Only files do.
+    pub fn lists_authorities(&self, namespace: &str) -> bool {
+        self.gateways.secrets.in_namespace(namespace).iter().any(|secret| secret.is_config_map())
     }
 
     pub(crate) fn gateways_in(&self, namespace: &str) -> &[Arc<Gateway>] {

@@ -2,7 +2,7 @@
 
 use crate::mesh::facts::{
     AuthorizationPolicy, BackendTlsPolicy, DestinationRule, EndpointSlice, EnvoyFilter, ExternalWorkload, Gateway,
-    GatewayClass, Ingress, IstioGateway, ObjectKey, PeerAuthentication, Pod, ProxyConfig, ReferenceGrant,
+    GatewayClass, Ingress, IstioGateway, ListenerSet, ObjectKey, PeerAuthentication, Pod, ProxyConfig, ReferenceGrant,
     RequestAuthentication, SecretName, Sidecar, Timestamp, VirtualService, WasmPlugin,
 };
 use crate::mesh::registry::RegistryService;
@@ -96,6 +96,7 @@ implement_key!(
     ProxyConfig,
     IstioGateway,
     Gateway,
+    ListenerSet,
     GatewayClass,
     ReferenceGrant,
     Ingress,
@@ -196,7 +197,16 @@ macro_rules! implement_creation_time {
     })* };
 }
 
-implement_creation_time!(PeerAuthentication, DestinationRule, Sidecar, VirtualService, IstioGateway, Gateway);
+implement_creation_time!(
+    PeerAuthentication,
+    DestinationRule,
+    Sidecar,
+    VirtualService,
+    IstioGateway,
+    Gateway,
+    ListenerSet,
+    BackendTlsPolicy
+);
 
 macro_rules! implement_order_by_name {
     ($($kind:ident),*) => { $(impl HasCreationTime for $kind {
@@ -213,7 +223,6 @@ implement_order_by_name!(
     ExternalWorkload,
     RequestAuthentication,
     WasmPlugin,
-    BackendTlsPolicy,
     ProxyConfig,
     GatewayClass,
     ReferenceGrant,

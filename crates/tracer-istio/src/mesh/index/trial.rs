@@ -262,7 +262,7 @@ impl ConfigHistory {
 ///
 /// - Endpoints: istiod pushes them separately and faster.
 /// - ServiceEntries: `undo_delta` cannot restore them.
-/// - Extensions such as EnvoyFilters, and BackendTLSPolicies: their effect is not simulated.
+/// - Extensions such as EnvoyFilters: their effect is not simulated.
 fn is_configuration(kind: Kind) -> bool {
     match kind {
         Kind::Service
@@ -277,6 +277,8 @@ fn is_configuration(kind: Kind) -> bool {
         | Kind::TLSRoute
         | Kind::IstioGateway
         | Kind::Gateway
+        | Kind::ListenerSet
+        | Kind::BackendTLSPolicy
         | Kind::ReferenceGrant
         | Kind::RequestAuthentication
         | Kind::AuthorizationPolicy => true,
@@ -290,7 +292,6 @@ fn is_configuration(kind: Kind) -> bool {
         | Kind::EnvoyFilter
         | Kind::WasmPlugin
         | Kind::TrafficExtension
-        | Kind::BackendTLSPolicy
         | Kind::ProxyConfig
         | Kind::GatewayClass
         | Kind::Ingress

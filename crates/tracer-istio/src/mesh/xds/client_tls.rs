@@ -41,6 +41,7 @@ pub(crate) type ClientTlsChoices<'a> = SmallVec<[ClientTlsChoice<'a>; 2]>;
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum TlsReason<'a> {
     DestinationRule(&'a ObjectKey),
+    BackendTlsPolicy(&'a ObjectKey),
     /// This DestinationRule asks for TLS with a Secret. It has no `workloadSelector`, so sidecars ignore its `tls`.
     CredentialIgnored(&'a ObjectKey),
     /// With `ALLOW_ANY_DYNAMIC_DNS`, the proxy resolves the request's Host and connects to the resulting address.
@@ -173,6 +174,9 @@ fn choose_by_modes<'a>(
 /// the endpoints decide.
 fn choose_without_endpoints<'a>(scope: &ProxyScope<'a>, cluster: &OutboundCluster<'a>) -> Option<ClientTlsChoices<'a>> {
     let choose = |encryption, reason| ClientTlsChoice::new(encryption, reason, None, None);
+    if let Some(policy) = cluster.backend_tls {
+        return Some(choose_by_tls_mode(policy.tls.mode, TlsReason::BackendTlsPolicy(&policy.key)));
+    }
     if let Some((tls, rule)) = cluster.policy.and_then(|policy| policy.tls).zip(cluster.rule.as_ref()) {
         // Otherwise, every sidecar would get the Secret (`buildUpstreamClusterTLSContext`).
         let is_ignored = tls.needs_secret
@@ -230,6 +234,7 @@ impl fmt::Display for ClientTlsChoice<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.reason {
             TlsReason::DestinationRule(key) => write!(f, "DestinationRule {key}"),
+            TlsReason::BackendTlsPolicy(key) => write!(f, "BackendTLSPolicy {key}"),
             TlsReason::CredentialIgnored(key) => {
                 write!(
                     f,

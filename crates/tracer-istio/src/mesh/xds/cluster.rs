@@ -1,7 +1,7 @@
 //! Step S5 of `docs/classification.md`: the Envoy cluster that a route leads to, and its endpoints.
 
-use crate::mesh::destination_rule::{ClusterPolicy, MergedDestinationRule};
-use crate::mesh::facts::{Labels, RouteDestination};
+use crate::mesh::destination_rule::{ClusterPolicy, MergedDestinationRule, backend_tls};
+use crate::mesh::facts::{BackendTlsPolicy, Labels, RouteDestination};
 use crate::mesh::index::{EndpointName, ServiceEndpoint, TlsModeLabel};
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::{RegistryPort, RegistryService, ServiceRegistry, ServiceResolution};
@@ -18,6 +18,8 @@ pub(crate) struct OutboundCluster<'a> {
     pub(crate) has_route: bool,
     pub(crate) rule: Option<MergedDestinationRule<'a>>,
     pub(crate) policy: Option<ClusterPolicy<'a>>,
+    /// The BackendTLSPolicy from which the TLS of `policy` comes.
+    pub(crate) backend_tls: Option<&'a BackendTlsPolicy>,
     /// Whether the proxy chooses an endpoint even if the service asks it to keep the client's destination address.
     always_balances: bool,
 }
@@ -55,10 +57,23 @@ impl<'a> OutboundCluster<'a> {
         if service.alias_of.is_some() || port.protocol.outbound_listener().is_none() {
             return None;
         }
+        Some(Self::new(scope, service, port, None))
+    }
+
+    fn new(
+        scope: &ProxyScope<'a>,
+        service: &'a Arc<RegistryService>,
+        port: &'a RegistryPort,
+        subset: Option<Name>,
+    ) -> Self {
         let rule = MergedDestinationRule::find(scope, service);
-        let policy = rule.as_ref().map(|rule| rule.policy(scope, port.number, None));
+        let mut policy = rule.as_ref().map(|rule| rule.policy(scope, port.number, subset.as_deref()));
+        let backend_tls = backend_tls::find_policy(scope, service, (port, subset.as_deref()), rule.as_ref());
+        if let Some(backend) = backend_tls {
+            policy.get_or_insert_default().tls = Some(&backend.tls);
+        }
         let always_balances = always_balances(scope, service);
-        Some(Self { service, port, subset: None, has_route: false, rule, policy, always_balances })
+        Self { service, port, subset, has_route: false, rule, policy, backend_tls, always_balances }
     }
 
     /// Creates the cluster for the destination of a route. `namespace` is the namespace of the object with the route,
@@ -85,17 +100,7 @@ impl<'a> OutboundCluster<'a> {
         };
         let service = merged.first;
         let port = merged.port(number).filter(|port| port.protocol.outbound_listener().is_some())?;
-        let rule = MergedDestinationRule::find(scope, service);
-        let policy = rule.as_ref().map(|rule| rule.policy(scope, number, destination.subset.as_deref()));
-        let cluster = Self {
-            service,
-            port,
-            subset: destination.subset.clone(),
-            has_route: true,
-            rule,
-            policy,
-            always_balances: always_balances(scope, service),
-        };
+        let cluster = Self { has_route: true, ..Self::new(scope, service, port, destination.subset.clone()) };
         (cluster.subset.is_none() || cluster.subset_labels().is_some()).then_some(cluster)
     }
 

@@ -1,10 +1,12 @@
 //! What keeps the simulation from following a call through a gateway, and what makes its result doubtful.
 
 use crate::gap::GapKind;
-use crate::mesh::facts::{Ingress, Kind, Pod};
+use crate::mesh::facts::{Ingress, Kind, Pod, TlsDemand};
 use crate::mesh::gateway::attachment::check_attachment;
-use crate::mesh::gateway::listener::{ChainFilter, PortListener};
+use crate::mesh::gateway::certificate::{Certificate, check_client_authority, share_certificate};
+use crate::mesh::gateway::listener::{ChainFilter, FilterChain, PortListener};
 use crate::mesh::gateway::server::{AnyServer, is_of_istio, rank_host};
+use crate::mesh::gateway::virtual_host::find_gateway_host;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::xds::routes::normalize_host;
 use crate::walk::context::{CallContext, SourcePath};
@@ -13,6 +15,9 @@ use crate::walk::outcome::Caveat;
 /// The largest number of gateways in a row, and of outcomes before which another gateway is entered.
 const MAX_GATEWAYS: usize = 4;
 const MAX_OUTCOMES: usize = 256;
+
+/// The largest number of servers with the same certificate that are searched for a host's routes.
+const MAX_TWINS: usize = 4;
 
 const NEEDED_KINDS: [Kind; 5] =
     [Kind::IstioGateway, Kind::Gateway, Kind::GatewayClass, Kind::ReferenceGrant, Kind::Ingress];
@@ -84,11 +89,69 @@ pub(super) fn find_doubts<'a>(
     let invalid = invalid.map(|routes| {
         format!("{routes} has a regular expression that cannot be parsed; if Envoy gets an invalid one, it keeps all previous routes of the port")
     });
-    [ingress, overlap, invalid].into_iter().flatten().map(Caveat::Unsimulated)
+    let sets = doubt_listener_sets(scope, listener, name.as_deref());
+    [ingress, overlap, invalid, sets].into_iter().flatten().map(Caveat::Unsimulated)
 }
 
 /// Returns a caveat for TLS that reaches a server for plaintext through a load balancer, which may have ended it.
 pub(super) fn doubt_load_balancer(context: &CallContext<'_>, has_tls: bool) -> Option<Caveat> {
     let text = "the load balancer may end the TLS before the gateway, which is not simulated";
     (has_tls && context.passes_load_balancer()).then(|| Caveat::Unsimulated(text.to_owned()))
+}
+
+/// Returns a doubt if the call may be meant for a ListenerSet that the facts lack. A dump, an older tape or a role may
+/// lack the kind, and the experimental kind XListenerSet is never read.
+fn doubt_listener_sets(scope: &ProxyScope<'_>, listener: &PortListener<'_>, name: Option<&str>) -> Option<String> {
+    let all =
+        listener.chains.iter().map(|chain| chain.server).chain(listener.skipped.iter().map(|(server, _)| *server));
+    let mut parents = all.chain(listener.others.iter().copied()).filter_map(AnyServer::parent);
+    let gateway = parents.find(|gateway| gateway.set_namespaces.is_some())?;
+    let is_served = |chain: &FilterChain<'_>| match (&chain.filter, name) {
+        (ChainFilter::Http(servers), Some(name)) => find_gateway_host(scope, servers, name).is_some(),
+        _ => true,
+    };
+    let is_open = scope.index.is_withheld(Kind::ListenerSet)
+        || scope.index.count_objects(Kind::ListenerSet) == 0 && !listener.choose_chain(name).is_some_and(is_served);
+    is_open.then(|| {
+        format!("Gateway {} admits ListenerSets, which may take this call, and the facts have none", gateway.key)
+    })
+}
+
+/// Returns the caveats of a handshake that succeeds for a current client.
+pub(super) fn describe_handshake(scope: &ProxyScope<'_>, server: AnyServer<'_>) -> Vec<Caveat> {
+    let describe = |what| format!("{} {what}", server.field(".tls", ".tls.options"));
+    let kind = GapKind::UnsimulatedField;
+    let mut caveats = match server.tls_demand() {
+        TlsDemand::Usual | TlsDemand::NoCurrentVersion => Vec::new(),
+        TlsDemand::Tls13 => vec![Caveat::Note(kind, describe("needs TLS 1.3, which the client is assumed to have"))],
+        TlsDemand::Ciphers => vec![Caveat::Note(kind, describe("limits the ciphers, which only old clients notice"))],
+        TlsDemand::OldCiphers => {
+            vec![Caveat::Gap(kind, describe("offers only old ciphers, which the client may lack"))]
+        }
+    };
+    if let Certificate::Unread(key) = check_client_authority(scope.index, server) {
+        caveats.push(Caveat::Note(
+            GapKind::Facts,
+            format!("{key} is assumed to hold the authority for clients' certificates"),
+        ));
+    }
+    caveats
+}
+
+/// Returns a note if another server of the port has the same certificate, and lacks the routes for `host`.
+pub(super) fn find_shared_certificate<'a>(
+    scope: &ProxyScope<'a>,
+    listener: &PortListener<'a>,
+    server: AnyServer<'a>,
+    host: &str,
+) -> Option<Caveat> {
+    let others = listener.chains.iter().map(|chain| chain.server).filter(|other| !other.is_same(server));
+    let twins = others.filter(|other| share_certificate(scope.proxy, server, *other) && other.reads_http());
+    let twin = twins.take(MAX_TWINS).find(|twin| find_gateway_host(scope, &[*twin], host).is_none())?;
+    let (twin, server) = (twin.field("", ""), server.field("", ""));
+    let text = format!(
+        "{twin} has the same certificate as {server}: a browser that reuses its connection to the first for a host of \
+         the second gets 404; one server for the hosts of both prevents that"
+    );
+    Some(Caveat::Note(GapKind::Gateway, text))
 }

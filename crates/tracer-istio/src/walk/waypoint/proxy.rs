@@ -13,7 +13,7 @@ use crate::walk::access::Refusal;
 use crate::walk::context::{ChosenCluster, HopEndpoint, SourcePath, Trace, VisibleTarget};
 use crate::walk::hop::{self, SourceEnd};
 use crate::walk::outcome::{Caveat, ClientBytes, Component, Outcomes};
-use crate::walk::{ambient, hop_steps, left_out, mismatch, route, source};
+use crate::walk::{ambient, backend_tls, hop_steps, left_out, mismatch, route, source};
 use std::sync::Arc;
 
 impl<'a> WaypointProxy<'_, 'a> {
@@ -215,6 +215,9 @@ impl<'a> WaypointProxy<'_, 'a> {
             || cluster.service.display_name(),
         );
         (path.decisions.delivered_reason, path.decisions.cluster) = (reason, Some(ChosenCluster::new(cluster)));
+        if let Some(end) = backend_tls::check(context, &self.scope.proxy, &mut path, cluster) {
+            return hop::end_at_source(context, path, end, out);
+        }
         let ready = match endpoints {
             ClusterEndpoints::Balanced(ready) if !ready.is_empty() => ready,
             _ => {

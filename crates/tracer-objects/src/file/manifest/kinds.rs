@@ -18,7 +18,7 @@ pub(super) enum NamedKind {
 }
 
 /// The short names that kubectl accepts for the kinds that are read.
-const SHORT_NAMES: [(&str, ObjectKind); 20] = [
+const SHORT_NAMES: [(&str, ObjectKind); 21] = [
     ("ap", ObjectKind::AuthorizationPolicy),
     ("ccnp", ObjectKind::CiliumClusterwideNetworkPolicy),
     ("cm", ObjectKind::ConfigMap),
@@ -26,6 +26,7 @@ const SHORT_NAMES: [(&str, ObjectKind); 20] = [
     ("dr", ObjectKind::DestinationRule),
     ("gc", ObjectKind::GatewayClass),
     ("gtw", ObjectKind::Gateway),
+    ("lset", ObjectKind::ListenerSet),
     ("gw", ObjectKind::IstioGateway),
     ("ing", ObjectKind::Ingress),
     ("netpol", ObjectKind::NetworkPolicy),
@@ -79,7 +80,7 @@ const HARMLESS: [(&str, &str); 19] = [
 ];
 
 /// Kinds that can affect a call, with their short names. A manifest shows this by its API group instead.
-const UNSIMULATED: [(&str, &str); 2] = [("Endpoints", "ep"), ("ListenerSet", "lset")];
+const UNSIMULATED: [(&str, &str); 1] = [("Endpoints", "ep")];
 
 /// The API groups, with their subgroups, whose kinds configure the mesh or the network, or deploy other manifests.
 const UNSIMULATED_GROUPS: [&str; 15] = [
@@ -101,8 +102,7 @@ const UNSIMULATED_GROUPS: [&str; 15] = [
 ];
 
 /// The kinds of Istio and of the Gateway API that become no facts, and leave the calls between pods alone.
-const KNOWN_MESH_KINDS: [&str; 5] =
-    ["ListenerSet", "Telemetry", "WorkloadGroup", "XBackendTrafficPolicy", "XListenerSet"];
+const KNOWN_MESH_KINDS: [&str; 4] = ["Telemetry", "WorkloadGroup", "XBackendTrafficPolicy", "XListenerSet"];
 
 /// Parses a kind as kubectl takes it: `Service`, `services`, `svc`, `deployment.apps` or `deployments.v1.apps`.
 pub(super) fn parse_kind(text: &str) -> NamedKind {
@@ -197,10 +197,10 @@ fn mutates_mesh(object: &SourceObject) -> bool {
     is_mutation && ["istio.io", "istio-injection"].iter().any(|word| spec.to_string().contains(word))
 }
 
-/// Returns whether an object gives a gateway listeners or routes that are not simulated: a ListenerSet, a route for one,
+/// Returns whether an object gives a gateway listeners or routes that are not simulated: an XListenerSet, a route for one,
 /// or an Ingress of Istio's class.
 pub fn extends_gateway(object: &SourceObject) -> bool {
-    let is_set = |kind: &str| kind.ends_with("ListenerSet");
+    let is_set = |kind: &str| kind == "XListenerSet";
     let (annotations, spec) = (&object.value["metadata"]["annotations"], &object.value["spec"]);
     if (object.group(), object.kind()) == ("networking.k8s.io", "Ingress") {
         return spec["ingressClassName"] == "istio" || annotations["kubernetes.io/ingress.class"] == "istio";

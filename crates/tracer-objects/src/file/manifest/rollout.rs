@@ -84,7 +84,10 @@ impl Manifests {
         // One certificate would make all others of its namespace count as missing, unless the facts have those too.
         let known: HashSet<&Name> =
             index.secrets().filter(|own| own.is_certificate).map(|own| &own.key.namespace).collect();
-        let secrets = self.secrets.values().filter(|secret| known.contains(&secret.key.namespace));
+        let secrets = self.secrets.values().filter(|secret| {
+            let namespace = &secret.key.namespace;
+            if secret.is_config_map() { index.lists_authorities(namespace) } else { known.contains(namespace) }
+        });
         let deltas: Vec<Delta> =
             deltas.chain(secrets.map(|own| Delta::Upsert(Box::new(Fact::Secret(own.clone()))))).collect();
         let deployed = find_deployed_gateways(index);
@@ -96,6 +99,7 @@ impl Manifests {
         let services: Vec<Delta> =
             services.chain(gateways.iter().filter_map(|own| own.update_service(facts.index()))).collect();
         facts.apply(&services)?;
+        facts.apply(&GatewayDeployment::update_services_for_sets(facts.index()))?;
         for service in &self.internal_services {
             facts.drop_node_ports(service);
         }

@@ -1,6 +1,7 @@
 //! One row for each rule of a gateway: objects and a call in, the verdict and the deciding field out.
 
 mod effects;
+mod tls_and_sets;
 
 use super::*;
 use tracer_istio::verdict::{Cause, Reason};
@@ -450,7 +451,7 @@ fn backends() -> Vec<Row> {
 }
 
 fn all_rows() -> Vec<Row> {
-    [listeners(), attachments(), routing(), backends(), effects::rows()].concat()
+    [listeners(), attachments(), routing(), backends(), effects::rows(), tls_and_sets::rows()].concat()
 }
 
 #[test]
