@@ -148,7 +148,22 @@ fn describe_call(
 ) -> (Effect, DerivedCallImpact) {
     let (CallKey { from, to, port, path }, [before, after]) = (key.clone(), verdicts.map(|own| own.map(Into::into)));
     let (check, place, why) = (call.check.clone(), call.place.clone(), (!why.is_empty()).then(|| why.to_owned()));
-    (effect, DerivedCallImpact { effect: effect.code().into(), from, to, port, path, check, place, before, after, why })
+    (
+        effect,
+        DerivedCallImpact {
+            effect: effect.code().into(),
+            from,
+            to,
+            port,
+            path,
+            check,
+            place,
+            before,
+            after,
+            why,
+            about: Vec::new(),
+        },
+    )
 }
 
 /// Returns `None` if nothing changes for the call, or if it is new and works.

@@ -72,6 +72,7 @@ pub(crate) fn new_finding(
         changes: Vec::new(),
         patched: None,
         others: Vec::new(),
+        about: Vec::new(),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The answers of `analyze`, and of `impact --base`, which compares two analyses.
 
 use crate::line::json_line;
-use crate::{Code, Gap, ImpactVerdict, JsonLine, ObjectImpact, PatchedVerdict};
+use crate::{Code, Gap, ImpactVerdict, JsonLine, ObjectImpact, ObjectName, PatchedVerdict};
 use serde::{Deserialize, Serialize};
 
 /// The findings about a set of manifests.
@@ -67,6 +67,9 @@ pub struct Finding {
     /// Further evidence with the same cause. `calls` and `changes` cover it too.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<FindingPlace>,
+    /// With `impact --base`, the first changed objects that bear on the finding.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub about: Vec<ObjectName>,
 }
 
 /// A further place of a finding.
@@ -170,6 +173,9 @@ pub struct DerivedCallImpact {
     /// The reason for the effect, where the verdicts do not show it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
+    /// The first changed objects that bear on the call.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub about: Vec<ObjectName>,
 }
 
 impl DerivedCallImpact {

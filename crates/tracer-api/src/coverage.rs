@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 use tracer_istio::gap::GapKind;
+use tracer_istio::impact::find_caveat_object;
+use tracer_istio::mesh::facts::{Kind, ObjectKey};
+use tracer_istio::net::Name;
 use tracer_istio::walk::outcome::Caveat;
 
 /// Something that bears on the question, and that was not read, not seen, not simulated or lost.
@@ -19,6 +22,20 @@ pub struct Gap {
     pub says: String,
     /// How to close the gap.
     pub remedy: String,
+    /// The objects that the gap is about, as far as they are known.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub about: Vec<ObjectName>,
+}
+
+/// An object of the manifests or of the cluster.
+#[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct ObjectName {
+    /// As in its manifest.
+    pub kind: Name,
+    /// Empty for a kind without namespaces.
+    pub namespace: Name,
+    /// Its name.
+    pub name: Name,
 }
 
 /// One reason why the answer may be incomplete.
@@ -34,8 +51,8 @@ pub struct Limitation {
 /// The gaps of one answer, and its notes. A note is a limit or an assumption that does not bear on the question.
 #[derive(Clone, Debug)]
 pub struct Coverage {
-    /// Each entry with its remedy, which a note lacks.
-    entries: Vec<(Limitation, Option<String>)>,
+    /// Each entry with its gap, which a note lacks.
+    entries: Vec<(Limitation, Option<Gap>)>,
     /// The position of each text in `entries`.
     positions: HashMap<String, usize>,
     /// The subjects of the caveats in `entries` that other pods would repeat.
@@ -61,10 +78,27 @@ pub struct GuardStatus {
     is_passed: bool,
 }
 
+impl ObjectName {
+    pub fn new(kind: Kind, ObjectKey { namespace, name }: &ObjectKey) -> Self {
+        Self { kind: kind.api_name().into(), namespace: namespace.clone(), name: name.clone() }
+    }
+}
+
 impl Gap {
     /// Creates a gap with the usual remedy of its kind.
     pub fn new(kind: GapKind, says: impl Into<String>) -> Self {
-        Self { code: kind.code().into(), says: says.into(), remedy: kind.remedy().to_owned() }
+        Self { code: kind.code().into(), says: says.into(), remedy: kind.remedy().to_owned(), about: Vec::new() }
+    }
+
+    pub fn of_caveat(caveat: &Caveat) -> Self {
+        let object = find_caveat_object(caveat).map(|(kind, key)| ObjectName::new(kind, key));
+        Self::new(caveat.kind(), caveat.to_string()).about(object)
+    }
+
+    #[must_use]
+    pub fn about(mut self, objects: impl IntoIterator<Item = ObjectName>) -> Self {
+        self.about.extend(objects);
+        self
     }
 
     #[must_use]
@@ -94,9 +128,9 @@ impl Coverage {
     }
 
     /// Adds a gap if it bears on the question, and otherwise a note.
-    pub fn add_if(&mut self, bears: bool, Gap { code, says, remedy }: Gap) {
-        let position = *self.positions.entry(says.clone()).or_insert(self.entries.len());
-        let entry = (Limitation { code, says }, bears.then_some(remedy));
+    pub fn add_if(&mut self, bears: bool, gap: Gap) {
+        let position = *self.positions.entry(gap.says.clone()).or_insert(self.entries.len());
+        let entry = (Limitation { code: gap.code.clone(), says: gap.says.clone() }, bears.then_some(gap));
         match self.entries.get_mut(position) {
             None => self.entries.push(entry),
             Some(note @ (_, None)) if bears => *note = entry,
@@ -111,20 +145,17 @@ impl Coverage {
     /// Adds a caveat of a simulated call. Of those that differ only in their pod, the first one stands for all.
     pub fn add_caveat(&mut self, caveat: &Caveat) {
         if caveat.shared_subject().is_none_or(|subject| self.subjects.insert(subject)) {
-            self.add_if(caveat.can_hide_failure(), Gap::new(caveat.kind(), caveat.to_string()));
+            self.add_if(caveat.can_hide_failure(), Gap::of_caveat(caveat));
         }
     }
 
     /// Returns the value of the key `gaps`.
     pub fn gaps(&self) -> Vec<Gap> {
-        let to_gap = |(Limitation { code, says }, remedy): &(Limitation, Option<String>)| {
-            Some(Gap { remedy: remedy.clone()?, code: code.clone(), says: says.clone() })
-        };
-        self.entries.iter().filter_map(to_gap).collect()
+        self.entries.iter().filter_map(|(_, gap)| gap.clone()).collect()
     }
 
     pub fn notes(&self) -> impl Iterator<Item = &Limitation> {
-        self.entries.iter().filter(|(_, remedy)| remedy.is_none()).map(|(note, _)| note)
+        self.entries.iter().filter(|(_, gap)| gap.is_none()).map(|(note, _)| note)
     }
 
     /// Returns the gaps and the notes in their order, for the keys `unknown` and `caveats`.
@@ -147,8 +178,8 @@ impl Coverage {
     }
 
     fn conclude_without(&self, allowed: &[GapKind], has_problems: bool) -> Conclusion {
-        let counts = |(Limitation { code, .. }, remedy): &(Limitation, Option<String>)| {
-            remedy.is_some() && allowed.iter().all(|kind| kind.code() != code)
+        let counts = |(Limitation { code, .. }, gap): &(Limitation, Option<Gap>)| {
+            gap.is_some() && allowed.iter().all(|kind| kind.code() != code)
         };
         match () {
             () if has_problems => Conclusion::Problems,

@@ -32,7 +32,7 @@ pub use analyze::{
 pub use batch::{BatchError, BatchQuestion, InvalidQuestion};
 pub use cause::{FailureTimeline, HopLink, PathHop, RootCause, Witness, WitnessNote};
 pub use codes::{OwnerKind, PublicCode};
-pub use coverage::{AllClear, Conclusion, Coverage, Gap, GuardStatus, Limitation};
+pub use coverage::{AllClear, Conclusion, Coverage, Gap, GuardStatus, Limitation, ObjectName};
 pub use encode::{Origin, hash_handshake};
 pub use explain::{
     CallDestination, CallSource, CandidatePath, ExplainAnswer, GatewayHop, Hop, HopAddress, LikelyCase, ProxyReply,

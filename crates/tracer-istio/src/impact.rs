@@ -34,7 +34,7 @@ pub use reach::{Diversion, Listener};
 pub use repair::{CallRepair, RepairMeans, RepairPlan};
 pub use routes::{GatewayState, RouteChange, TrackedRoutes};
 pub use strict::{StrictPlan, find_strict_plan};
-pub use tracked::{CallChange, EffectDoubt, OldRoute, TrackedCall, find_caveats};
+pub use tracked::{CallChange, EffectDoubt, OldRoute, TrackedCall, find_caveat_object, find_caveats};
 
 use crate::mesh::facts::{Delta, Kind, ObjectKey, Pod, ServerTlsMode};
 use crate::mesh::gateway::ObjectField;

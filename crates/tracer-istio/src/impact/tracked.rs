@@ -269,9 +269,9 @@ pub fn find_caveats<'p>(
     before: &'p CallPrediction,
     after: &'p CallPrediction,
 ) -> Vec<&'p Caveat> {
-    let is_changed = |caveat: &&Caveat| find_object(caveat).is_some_and(|(kind, key)| has_changed(kind, key));
-    let known_objects: HashSet<_> = before.caveats.iter().filter_map(find_object).collect();
-    let is_new = |caveat: &&Caveat| match find_object(caveat) {
+    let is_changed = |caveat: &&Caveat| find_caveat_object(caveat).is_some_and(|(kind, key)| has_changed(kind, key));
+    let known_objects: HashSet<_> = before.caveats.iter().filter_map(find_caveat_object).collect();
+    let is_new = |caveat: &&Caveat| match find_caveat_object(caveat) {
         Some(object) => !known_objects.contains(&object),
         None => !before.caveats.contains(caveat),
     };
@@ -285,16 +285,16 @@ pub fn find_caveats<'p>(
 }
 
 fn is_policy(caveat: &Caveat) -> bool {
-    matches!(find_object(caveat), Some((Kind::AuthorizationPolicy, _)))
+    matches!(find_caveat_object(caveat), Some((Kind::AuthorizationPolicy, _)))
 }
 
 /// Returns the policy or extension that a caveat is about.
-fn find_object(caveat: &Caveat) -> Option<(Kind, &ObjectKey)> {
+pub fn find_caveat_object(caveat: &Caveat) -> Option<(Kind, &ObjectKey)> {
     match caveat {
         Caveat::AuthorizationPolicy { policy, .. } => Some((Kind::AuthorizationPolicy, policy)),
         Caveat::UnknownToken { policy, .. } => Some((Kind::RequestAuthentication, policy)),
         Caveat::Extension { kind, key, .. } | Caveat::WaypointExtension { kind, key } => Some((*kind, key)),
-        Caveat::WaypointPolicy(caveat) => find_object(caveat),
+        Caveat::WaypointPolicy(caveat) => find_caveat_object(caveat),
         _ => None,
     }
 }

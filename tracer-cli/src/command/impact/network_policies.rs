@@ -79,7 +79,8 @@ fn find_answer(
     let peers: BTreeSet<Name> = concerned().flat_map(EvaluatedConnection::namespaces).collect();
     let mut coverage = limits.cover(lack, |own| *own == namespace || peers.contains(own));
     for (code, says) in UNSEEN {
-        coverage.add_if(false, Gap { code: code.into(), says: says.to_owned(), remedy: String::new() });
+        coverage
+            .add_if(false, Gap { code: code.into(), says: says.to_owned(), remedy: String::new(), about: Vec::new() });
     }
     seen.cover(&mut coverage, |record| record.namespaces().any(|own| *own == namespace));
     let left_out = concerned().filter_map(EvaluatedConnection::before).flat_map(CallPrediction::left_out);
