@@ -1,10 +1,11 @@
 //! `mesh-tracer analyze`: writes the findings of `tracer-analyze`.
 
-use super::finding_text::{write_findings, write_limits};
-use super::sarif::{SarifLog, start_of};
+use super::finding_text::{prepend_summary, write_findings, write_limits};
+use super::sarif::{SarifLog, name_of, place_in, start_of};
 use super::text::{BOLD, count};
 use super::{ReviewFormat, ReviewOutput};
 use anyhow::{Context, anyhow};
+use std::collections::HashMap;
 use std::fmt::{self, Write as _};
 use std::io::Write;
 use std::path::PathBuf;
@@ -28,9 +29,7 @@ pub fn read_applications(files: &[PathBuf]) -> Result<Applications, CommandError
 
 /// Returns the place of the first object.
 pub(super) fn find_start(manifests: &SourceObjects) -> ManifestPlace {
-    let first = manifests.objects.first();
-    let template = first.and_then(|own| own.template()).map(str::to_owned);
-    ManifestPlace { template, ..start_of(first.map_or(&FactsLocation::Stdin, |own| &own.place)) }
+    manifests.objects.first().map_or_else(|| start_of(&FactsLocation::Stdin), |first| place_in(first, 1))
 }
 
 /// Writes the answer. The guard fails for an error, and for a gap whose kind is not in `allowed`.
@@ -48,11 +47,19 @@ pub fn write_answer(
         // Writing into a String cannot fail.
         ReviewFormat::Text => _ = write_text(analysis, output.columns, &mut text),
         ReviewFormat::Sarif => {
-            let mut log = SarifLog::new(output.chart.as_deref());
+            let mut log = SarifLog::new(output.chart.as_deref(), None, find_start(manifests));
             for finding in &answer.findings {
                 log.add_finding(finding);
             }
-            log.add_gaps(&answer.gaps, &find_start(manifests));
+            let positions: HashMap<[&str; 3], usize> = manifests.objects.iter().map(name_of).zip(0..).collect();
+            for gap in &answer.gaps {
+                let position = gap
+                    .about
+                    .iter()
+                    .find_map(|object| positions.get(&[&*object.kind, &*object.namespace, &*object.name]));
+                let object = position.map(|position| &manifests.objects[*position]);
+                log.add_gap(gap, object.map(|object| place_in(object, object.line)).as_ref());
+            }
             text = log.finish();
         }
     }
@@ -90,5 +97,5 @@ fn write_text(Analysis { answer, coverage }: &Analysis, columns: usize, out: &mu
             "Calls whose addresses are only in code, or in the image of an unknown application, are not checked."
         )?;
     }
-    Ok(())
+    prepend_summary(findings, &answer.gaps, out)
 }

@@ -2,17 +2,79 @@
 
 use super::gap_lines::list_gaps;
 use super::text::{BOLD, DIM, class_style, count, describe_reason, paint, write_wrapped};
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt::{self, Write};
-use tracer_api::{Coverage, Finding, FindingCall, ManifestChange, ManifestPlace, PatchedVerdict, Severity};
+use tracer_api::{Coverage, Finding, FindingCall, Gap, ManifestChange, ManifestPlace, PatchedVerdict, Severity};
 
 /// The largest number of further places, and of calls, that the text shows for one finding. JSON has all.
 const MAX_PLACES: usize = 4;
 const MAX_CALLS: usize = 8;
+/// The number of lines above which an answer begins with a summary.
+const LONG_ANSWER: usize = 60;
+/// The number of lines above which the findings are shortened.
+const LONG_FINDINGS: usize = 200;
+/// What the shortened text has for each cause: the patches of its first finding, and the places of the next findings.
+const MAX_PATCHES: usize = 3;
+const MAX_ALIKE: usize = 10;
 
+/// Returns the findings of each severity and cause, in the order of their first ones.
+fn group_by_cause(findings: &[Finding]) -> Vec<Vec<&Finding>> {
+    let (mut groups, mut positions) = (Vec::new(), HashMap::new());
+    for finding in findings {
+        let position = *positions.entry(describe_cause(finding)).or_insert(groups.len());
+        groups.resize(positions.len(), Vec::new());
+        groups[position].push(finding);
+    }
+    groups
+}
+
+/// Puts one line for each cause and each kind of gap before a long answer.
+pub(super) fn prepend_summary(findings: &[Finding], gaps: &[Gap], answer: &mut String) -> fmt::Result {
+    if answer.lines().count() <= LONG_ANSWER || findings.is_empty() && gaps.is_empty() {
+        return Ok(());
+    }
+    let mut out = format!("{BOLD}Summary by cause:{BOLD:#}\n");
+    for group in group_by_cause(findings) {
+        let places = count(group.iter().map(|finding| 1 + finding.others.len() as u64).sum(), "place");
+        let (cause, first) = (describe_cause(group[0]), describe_place(&group[0].place));
+        writeln!(out, "{:>5} {cause} in {places}, from {first}", group.len())?;
+    }
+    let mut codes: BTreeMap<&str, usize> = BTreeMap::new();
+    for gap in gaps {
+        *codes.entry(&gap.code).or_default() += 1;
+    }
+    codes.iter().try_for_each(|(code, number)| writeln!(out, "{number:>5} gap: {code}"))?;
+    answer.insert_str(0, &(out + "\n"));
+    Ok(())
+}
+
+/// Writes all findings in full if they fit into `LONG_FINDINGS` lines, and otherwise only the first of each cause.
 pub(super) fn write_findings(findings: &[Finding], columns: usize, out: &mut String) -> fmt::Result {
-    let mut shown = HashMap::new();
-    findings.iter().try_for_each(|finding| write_finding(finding, &mut shown, columns, out))
+    let (mut whole, mut shown) = (String::new(), HashMap::new());
+    for finding in findings.iter().take(LONG_FINDINGS) {
+        write_finding(finding, &mut shown, LONG_FINDINGS, columns, &mut whole)?;
+    }
+    if whole.lines().count() <= LONG_FINDINGS {
+        return out.write_str(&whole);
+    }
+    shown.clear();
+    for group in group_by_cause(findings) {
+        write_finding(group[0], &mut shown, MAX_PATCHES, columns, out)?;
+        let alike @ [_, ..] = &group[1..] else { continue };
+        writeln!(
+            out,
+            "  {} with this cause; -o json has all calls and fixes:",
+            count(alike.len() as u64, "more finding")
+        )?;
+        for Finding { place, message, .. } in alike.iter().take(MAX_ALIKE) {
+            write_wrapped(&format!("{}: {message}", describe_place(place)), "  - ", columns, None, out)?;
+        }
+        if alike.len() > MAX_ALIKE {
+            writeln!(out, "  - and {} more", alike.len() - MAX_ALIKE)?;
+        }
+        writeln!(out)?;
+    }
+    Ok(())
 }
 
 /// Writes what was assumed, the notes and the gaps.
@@ -29,28 +91,8 @@ pub(super) fn write_limits(
     list_gaps(&coverage.gaps()).iter().try_for_each(|line| writeln!(out, "{line}"))
 }
 
-/// Writes a finding. `shown` has the patches of earlier findings, and the places of these findings.
-fn write_finding<'f>(
-    finding: &'f Finding,
-    shown: &mut HashMap<&'f str, &'f ManifestPlace>,
-    columns: usize,
-    out: &mut String,
-) -> fmt::Result {
-    let Finding {
-        severity,
-        check,
-        place,
-        object: _,
-        message,
-        calls,
-        reason,
-        cause,
-        explanation,
-        remedy,
-        changes,
-        patched,
-        others,
-    } = finding;
+/// Returns a text such as `error: no-route`.
+fn describe_cause(Finding { severity, check, calls, reason, cause, .. }: &Finding) -> String {
     let label = match severity {
         Severity::Error => paint("error", class_style("rejected")),
         Severity::Hint => paint("hint", class_style("unmeshed")),
@@ -61,7 +103,34 @@ fn write_finding<'f>(
         None if calls.is_empty() => check.to_string(),
         None => calls[0].class.to_string(),
     };
-    writeln!(out, "{BOLD}{}:{BOLD:#} {label}: {title}{}", describe_place(place), describe_template(place))?;
+    format!("{label}: {title}")
+}
+
+/// Writes a finding. `shown` has the patches of earlier findings, and the places of these findings.
+fn write_finding<'f>(
+    finding: &'f Finding,
+    shown: &mut HashMap<&'f str, &'f ManifestPlace>,
+    max_patches: usize,
+    columns: usize,
+    out: &mut String,
+) -> fmt::Result {
+    let Finding {
+        severity: _,
+        check: _,
+        place,
+        object: _,
+        message,
+        calls,
+        reason: _,
+        cause: _,
+        explanation,
+        remedy,
+        changes,
+        patched,
+        others,
+        about: _,
+    } = finding;
+    writeln!(out, "{BOLD}{}:{BOLD:#} {}{}", describe_place(place), describe_cause(finding), describe_template(place))?;
     write_wrapped(message, "  ", columns, None, out)?;
     for other in others.iter().take(MAX_PLACES) {
         write_wrapped(&format!("{}: {}", describe_place(&other.place), other.message), "  Also ", columns, None, out)?;
@@ -90,7 +159,7 @@ fn write_finding<'f>(
         write_wrapped(explanation, "  ", columns, None, out)?;
     }
     write_wrapped(remedy, "  To do: ", columns, None, out)?;
-    for ManifestChange { object, action, place: at, patch, lowers_protection: _ } in changes {
+    for ManifestChange { object, action, place: at, patch, lowers_protection: _ } in changes.iter().take(max_patches) {
         if let Some(earlier) = shown.get(&**patch) {
             writeln!(out, "  {BOLD}Fix:{BOLD:#} {object}, as for {}.", describe_place(earlier))?;
             continue;
@@ -112,6 +181,10 @@ fn write_finding<'f>(
             (_, None) => writeln!(out, "  {BOLD}Fix:{BOLD:#} merge these fields into {object} of the mesh:")?,
         }
         patch.lines().try_for_each(|line| writeln!(out, "    {line}"))?;
+    }
+    if changes.len() > max_patches {
+        let rest = count((changes.len() - max_patches) as u64, "more object");
+        writeln!(out, "  {BOLD}Fix:{BOLD:#} it is complete only with {rest}; see -o json.")?;
     }
     if let Some(PatchedVerdict { class, reason, security }) = patched {
         let reason = reason.as_ref().map(|reason| format!(" {reason}")).unwrap_or_default();

@@ -4,8 +4,8 @@ use super::answer_text::{MAX_WIDTH, MIN_WIDTH, describe_verdict, effect_style};
 use super::guard::ImpactGuard;
 use crate::command::analyze::find_start;
 use crate::command::facts::FactsWarnings;
-use crate::command::finding_text::{describe_place, write_findings, write_limits};
-use crate::command::sarif::SarifLog;
+use crate::command::finding_text::{describe_place, prepend_summary, write_findings, write_limits};
+use crate::command::sarif::{ChangedLines, SarifLog};
 use crate::command::text::{BOLD, count, paint};
 use crate::command::{ReviewFormat, ReviewOutput};
 use std::fmt::{self, Write as _};
@@ -44,7 +44,8 @@ pub fn impact_of_render(
             _ = write_text(&answer, (&coverage, conclusion), output.columns.clamp(MIN_WIDTH, MAX_WIDTH), &mut text);
         }
         ReviewFormat::Sarif => {
-            let (mut log, start) = (SarifLog::new(output.chart.as_deref()), find_start(new));
+            let changes = ChangedLines::new(base, new);
+            let mut log = SarifLog::new(output.chart.as_deref(), Some(&changes), find_start(new));
             for finding in &answer.findings {
                 log.add_finding(finding);
             }
@@ -56,14 +57,11 @@ pub fn impact_of_render(
                     _ => continue,
                 };
                 let text = format!("{}: {}. {}", call.effect, call.describe(), call.why.as_deref().unwrap_or_default());
-                log.add(
-                    &call.effect,
-                    severity,
-                    if call.after.is_some() { &call.place } else { &start },
-                    text.trim_end(),
-                );
+                log.add(&call.effect, severity, Some(&call.place), &call.about, text.trim_end());
             }
-            log.add_gaps(&answer.gaps, &start);
+            for gap in &answer.gaps {
+                log.add_gap(gap, None);
+            }
             text = log.finish();
         }
     }
@@ -123,5 +121,5 @@ fn write_text(
             count(*old_errors as u64, "more call")
         )?;
     }
-    Ok(())
+    prepend_summary(findings, gaps, out)
 }

@@ -1,9 +1,9 @@
 //! The impact of a change on seen or listed calls, as SARIF.
 
 use crate::command::sarif::{SarifLog, start_of};
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
-use tracer_api::{Gap, ImpactAnswer, ImpactVerdict, ManifestPlace, ObjectImpact, Severity};
+use tracer_api::{Gap, ImpactAnswer, ImpactVerdict, ManifestPlace, ObjectImpact, ObjectName, Severity};
 use tracer_istio::impact::{Effect, ObjectAction};
 use tracer_objects::{FactsLocation, Manifests, ObjectPlace};
 
@@ -12,6 +12,8 @@ pub(super) struct ChangeLog<'l> {
     log: SarifLog<'l>,
     /// Those that change something come first.
     places: Vec<&'l ObjectPlace>,
+    /// The first position in `places` for a text such as `Service shop/web`, and for a name alone.
+    positions: HashMap<&'l str, usize>,
 }
 
 impl<'l> ChangeLog<'l> {
@@ -23,22 +25,24 @@ impl<'l> ChangeLog<'l> {
         places.sort_by_key(|own| {
             (!changed.contains(&*own.object), !own.object.contains("Polic") && !own.object.starts_with("Service"))
         });
-        Self { log: SarifLog::new(chart), places }
+        let mut positions = HashMap::new();
+        for (position, ObjectPlace { object, .. }) in places.iter().copied().enumerate().rev() {
+            positions
+                .extend([&**object].into_iter().chain(object.rsplit([' ', '/']).next()).map(|key| (key, position)));
+        }
+        let start = places.first().map_or_else(|| start_of(&FactsLocation::Stdin), |first| convert_place(first));
+        Self { log: SarifLog::new(chart, None, start), places, positions }
     }
 
-    /// Returns the place of the first object whose name is in the text, or else that of the first object.
-    fn find_place(&self, text: &str) -> ManifestPlace {
-        let words: HashSet<&str> = text.split([' ', '/', '.', ':', ',']).collect();
-        let named = self
-            .places
-            .iter()
-            .find(|own| own.object.rsplit([' ', '/']).next().is_some_and(|name| words.contains(name)));
-        match named.or(self.places.first()) {
-            Some(ObjectPlace { file, line, template, .. }) => {
-                ManifestPlace { line: *line, template: template.clone(), ..start_of(file) }
-            }
-            None => start_of(&FactsLocation::Stdin),
-        }
+    fn find_place(&self, key: &str) -> Option<ManifestPlace> {
+        self.positions.get(key).map(|position| convert_place(self.places[*position]))
+    }
+
+    /// Returns the place of a route such as `HTTPRoute shop/web, spec.rules[0]`, or of an object that is named like a part
+    /// of an address such as `svc/shop/web:80`.
+    fn find_destination(&self, to: &str) -> Option<ManifestPlace> {
+        let alike = || to.split(['/', '.', ':']).filter_map(|part| self.positions.get(part)).min();
+        self.find_place(to.split(',').next()?).or_else(|| Some(convert_place(self.places[*alike()?])))
     }
 
     /// Adds a result for an effect that a reviewer should see. `to` names the destination.
@@ -50,20 +54,27 @@ impl<'l> ChangeLog<'l> {
                 after.class,
                 after.reason.as_deref().unwrap_or_default()
             );
-            self.log.add(effect, severity, &self.find_place(to), text.trim_end());
+            self.log.add(effect, severity, self.find_destination(to).as_ref(), &[], text.trim_end());
         }
     }
 
     pub(super) fn add_problem(&mut self, text: &str) {
-        self.log.add(Effect::Breaks.code(), Severity::Error, &self.find_place(text), text);
+        self.log.add(Effect::Breaks.code(), Severity::Error, None, &[], text);
     }
 
     pub(super) fn finish(mut self, gaps: &[Gap]) -> String {
         for gap in gaps {
-            self.log.add_gaps(std::slice::from_ref(gap), &self.find_place(&gap.says));
+            let place = gap.about.iter().find_map(|ObjectName { kind, namespace, name }| {
+                self.find_place(&format!("{kind} {namespace}{}{name}", if namespace.is_empty() { "" } else { "/" }))
+            });
+            self.log.add_gap(gap, place.as_ref());
         }
         self.log.finish()
     }
+}
+
+fn convert_place(ObjectPlace { file, line, template, .. }: &ObjectPlace) -> ManifestPlace {
+    ManifestPlace { line: *line, template: template.clone(), ..start_of(file) }
 }
 
 pub(super) fn write_answer(answer: &ImpactAnswer, manifests: &Manifests, chart: Option<&Path>) -> String {
