@@ -1,6 +1,6 @@
 //! Measures how long `mesh-tracer analyze` needs for 1,000 and for 10,000 workloads, from the text of the manifests to
 //! the text of the answer. Fails if 1,000 workloads take more than a second, or ten times as many more than twelve
-//! times as long.
+//! times as long. The second limit also holds for the comparison of `impact --base`, if every Service changes.
 
 use std::fmt::Write;
 use std::time::{Duration, Instant};
@@ -15,7 +15,13 @@ const MAX_GROWTH: f64 = 12.0;
 const ROUNDS: usize = 5;
 
 fn main() {
-    let results = [[1, 1], [10, 100]].map(|namespaces| compare([(1000, namespaces[0]), (10_000, namespaces[1])]));
+    let results = [[1, 1], [10, 100]]
+        .map(|namespaces| compare("analyze", run_analyze, [(1000, namespaces[0]), (10_000, namespaces[1])]));
+    for (_, growth) in
+        [[1, 1], [10, 100]].map(|[few, many]| compare("impact --base", run_impact, [(1000, few), (10_000, many)]))
+    {
+        assert!(growth <= MAX_GROWTH, "impact takes {growth:.1} times as long for ten times the workloads");
+    }
     for (time, growth) in results {
         assert!(time <= TARGET, "1,000 workloads take {time:?}");
         assert!(growth <= MAX_GROWTH, "ten times the workloads take {growth:.1} times as long");
@@ -23,9 +29,9 @@ fn main() {
 }
 
 /// Measures two numbers of workloads and namespaces in turns. Returns the time of the first, and the ratio of both.
-fn compare(sizes: [(usize, usize); 2]) -> (Duration, f64) {
+fn compare(command: &str, run: fn(&str, usize) -> Duration, sizes: [(usize, usize); 2]) -> (Duration, f64) {
     let texts = sizes.map(|(workloads, namespaces)| write_manifests(workloads, namespaces));
-    let rounds: Vec<_> = (0..ROUNDS).map(|_| [0, 1].map(|at| run_analyze(&texts[at], sizes[at].0))).collect();
+    let rounds: Vec<_> = (0..ROUNDS).map(|_| [0, 1].map(|at| run(&texts[at], sizes[at].0))).collect();
     let [small, large] = [0, 1].map(|at| {
         let mut times: Vec<Duration> = rounds.iter().map(|round| round[at]).collect();
         times.sort();
@@ -35,7 +41,7 @@ fn compare(sizes: [(usize, usize); 2]) -> (Duration, f64) {
         times[ROUNDS / 2]
     });
     let growth = large.as_secs_f64() / small.as_secs_f64();
-    println!("ratio: {growth:.1}");
+    println!("{command}, ratio: {growth:.1}");
     (small, growth)
 }
 
@@ -51,6 +57,18 @@ fn run_analyze(text: &str, workloads: usize) -> Duration {
     assert_eq!((answer.workloads, answer.errors), (workloads, 1));
     assert_eq!([answer.findings[0].calls.len() / 2, answer.findings[0].changes.len()], [workloads / 4; 2]);
     time
+}
+
+/// Changes the port that each workload calls.
+fn run_impact(text: &str, workloads: usize) -> Duration {
+    let (changed, started) = (text.replace("port: 80,", "port: 81,"), now());
+    let [base, new] = [text, &changed]
+        .map(|text| SourceObjects::parse(&FactsLocation::Stdin, text, "default").expect("valid manifests"));
+    let (istio, applications) = (&IstioInstallation::default(), Applications::built_in());
+    let options = AnalysisOptions { mesh: None, istio, applications, shows_guesses: false };
+    let answer = tracer_analyze::compare(&base, &new, &options).expect("an answer").answer;
+    assert!(answer.calls.iter().filter(|call| call.effect == "breaks").count() >= workloads);
+    started.elapsed()
 }
 
 /// Returns workloads with a Service, a ConfigMap and a ServiceMonitor each. Each calls another one, and every fourth is

@@ -45,7 +45,7 @@ const SHOP: &str = "\
 const CALL: &str = r#"{"id": "web", "from": "shop/web", "to": "http://web.shop"}"#;
 
 /// The arguments of each command, its exit status, and a text that shows that it has followed the routes.
-const COMMANDS: [(&str, i32, &str); 3] = [
+const COMMANDS: [(&str, i32, &str); 5] = [
     (
         "explain --facts shop.yaml --facts routes.yaml --to http://h499.example.com/p499/ --fail-on rejected",
         0,
@@ -57,12 +57,16 @@ const COMMANDS: [(&str, i32, &str); 3] = [
         1,
         "80 more",
     ),
+    ("impact --base shop.yaml routes.yaml -f harmless.yaml routes.yaml", 0, "None of"),
+    ("impact --base shop.yaml routes.yaml -f broken.yaml routes.yaml", 1, "would break"),
 ];
 
 fn main() -> ExitCode {
     let folder = tempfile::tempdir().expect("a folder");
     let write = |name: &str, text: &str| fs::write(folder.path().join(name), text).expect("a file");
     write("shop.yaml", SHOP);
+    write("harmless.yaml", &SHOP.replace("{name: http, port: 80}", "{name: http-web, port: 80}"));
+    write("broken.yaml", &SHOP.replace("selector: {app: web}", "selector: {app: wbe}"));
     write("calls.jsonl", CALL);
     let mut is_fast = true;
     for (title, object, rule, host, is_one_object) in SERIES {
@@ -78,7 +82,8 @@ fn main() -> ExitCode {
             write("routes.yaml", &routes);
             COMMANDS.map(|command| measure(folder.path(), command))
         });
-        for ((command, few), many) in ["explain", "analyze", "impact"].into_iter().zip(few).zip(many) {
+        let names = ["explain", "analyze", "impact", "impact --base, harmless", "impact --base, breaking"];
+        for ((command, few), many) in names.into_iter().zip(few).zip(many) {
             let ratio = many.div_duration_f64(few);
             println!("{title}, {command}: {few:.0?} and {many:.0?}, {ratio:.1} times");
             is_fast &= ratio <= MAX_RATIO && (command != "explain" || many < MAX_EXPLAIN);
