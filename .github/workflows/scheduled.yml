@@ -32,6 +32,7 @@ jobs:
         - day
         - apps
         - generated
+        - edits
         - ambient
         - fuzz
         - clients

@@ -1,4 +1,5 @@
-//! `cargo xtask bench`: installs what a benchmark needs, and starts it. The benchmarks are in `testing/bench`.
+//! `cargo xtask bench`: installs what a benchmark needs, and starts it. The benchmarks are in `testing/bench`
+//! and `testing/edits`.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -38,6 +39,8 @@ pub(crate) enum BenchTask {
     Ambient(BenchFlags),
     /// Measure what 10,000 NetworkPolicies cost the daemon and `explain`, beside a released version
     NetworkPolicy(BenchFlags),
+    /// Measure how often `impact --base` fails a harmless edit of manifests, or misses a breaking one
+    Guard(BenchFlags),
 }
 
 #[derive(clap::Args)]
@@ -51,6 +54,7 @@ pub(crate) struct BenchFlags {
 /// Replaces this process with the benchmark. Returns only if the benchmark cannot start.
 pub(crate) fn start_benchmark(workspace: &Workspace, task: &BenchTask) -> Result<bool> {
     let (name, BenchFlags { flags }, parts): (_, _, &[Part]) = match task {
+        BenchTask::Guard(BenchFlags { flags }) => return start_program(workspace, "guard-bench", None, flags),
         BenchTask::Storm(flags) => ("storm", flags, &[Part::MeshPrograms, Part::BenchPrograms]),
         BenchTask::Engine(flags) => ("engine", flags, &[Part::MeshPrograms]),
         BenchTask::Build(flags) => ("build", flags, &[]),
@@ -71,7 +75,11 @@ pub(crate) fn start_benchmark(workspace: &Workspace, task: &BenchTask) -> Result
     if !flags.iter().any(|flag| flag == "--help" || flag == "-h") {
         setup::ensure(workspace, parts)?;
     }
+    start_program(workspace, "tracer-bench", Some(name), flags)
+}
+
+fn start_program(workspace: &Workspace, name: &str, subcommand: Option<&str>, flags: &[String]) -> Result<bool> {
     // This program only starts and watches the measured programs, so it needs no optimization.
-    let program = workspace.build_programs(Profile::Dev, &["tracer-bench"])?.join("tracer-bench");
-    Err(Command::new(program).arg(name).args(flags).exec()).context("cannot start tracer-bench")
+    let program = workspace.build_programs(Profile::Dev, &[name])?.join(name);
+    Err(Command::new(program).args(subcommand).args(flags).exec()).with_context(|| format!("cannot start {name}"))
 }

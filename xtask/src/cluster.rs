@@ -206,6 +206,11 @@ pub(crate) fn run_generated_tests(workspace: &Workspace, args: &ScenarioArgs) ->
     run_scenarios(workspace, "generated-tests", &[Part::Istio], (1, ClusterContent::Mesh), args)
 }
 
+/// Applies the edits of `testing/edits` with a real Istio, and counts each label as a test.
+pub(crate) fn run_edit_tests(workspace: &Workspace, args: &ScenarioArgs) -> Result<Tally> {
+    run_scenarios(workspace, "edit-tests", &[Part::Istio], (1, ClusterContent::Mesh), args)
+}
+
 /// Returns the program of ztunnel that the environment names.
 pub(crate) fn find_ztunnel() -> Option<PathBuf> {
     shell::read_path_variable(ZTUNNEL_VARIABLE)

@@ -173,6 +173,8 @@ enum ClusterTask {
     TestApps(ScenarioArgs),
     /// Compare `explain` and `why` with a real Istio on generated gateways, routes and policies
     TestGenerated(ScenarioArgs),
+    /// Check the labels of the harmless and breaking edits of `bench guard` with a real Istio
+    TestEdits(ScenarioArgs),
     /// Stop the cluster that `up` started
     Down,
 }
@@ -236,6 +238,9 @@ fn main() -> ExitCode {
         }
         Task::Cluster { task: ClusterTask::TestApps(args) } => {
             cluster::run_app_tests(&workspace, &args).map(Tally::is_success)
+        }
+        Task::Cluster { task: ClusterTask::TestEdits(args) } => {
+            cluster::run_edit_tests(&workspace, &args).map(Tally::is_success)
         }
         Task::Cluster { task: ClusterTask::TestGenerated(args) } => {
             cluster::run_generated_tests(&workspace, &args).map(Tally::is_success)

@@ -4,20 +4,21 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 
 use super::part::TestPart::{
-    self, Ambient, Apps, Browser, Clients, Cluster, Custom, Day, Failures, Fuzz, Generated, Image, Install, Istio,
-    Late, Release, Slow, Store, Vm,
+    self, Ambient, Apps, Browser, Clients, Cluster, Custom, Day, Edits, Failures, Fuzz, Generated, Image, Install,
+    Istio, Late, Release, Slow, Store, Vm,
 };
 
 /// Paths that only some parts read, besides `TestPart::DEFAULT`. The first row that matches counts. A file without a row
 /// is an input of every part, so that a forgotten row costs time and hides nothing.
-const READERS: [(&[&str], &[TestPart]); 10] = [
+const READERS: [(&[&str], &[TestPart]); 11] = [
     (&[".github", "ARCHITECTURE.md", "CONTRIBUTING.md", "SECURITY.md", "testing/bench"], &[]),
     (&["README.md", "CHANGELOG.md", "docs"], &[Image, Slow, Store, Cluster, Clients, Install, Release]),
     (&["testing/apps"], &[Apps]),
     (&["testing/day"], &[Day]),
     (&["testing/fuzz"], &[Fuzz]),
-    (&["testing/generator"], &[Generated, Ambient]),
-    (&["testing/istio"], &[Istio, Custom, Failures, Late, Day, Apps, Generated, Ambient]),
+    (&["testing/generator"], &[Generated, Edits, Ambient]),
+    (&["testing/edits", "testing/data/platform"], &[Edits]),
+    (&["testing/istio"], &[Istio, Custom, Failures, Late, Day, Apps, Generated, Edits, Ambient]),
     (&["testing/tests", "testing/load"], &[Image, Slow, Store, Cluster]),
     (&["crates/tracer-probes/tests"], &[Slow, Vm]),
     (

@@ -67,6 +67,8 @@ pub(crate) enum TestPart {
     Apps,
     /// 1,000 calls through generated gateways, routes and policies with a real Istio
     Generated,
+    /// The labels of harmless and breaking edits with a real Istio
+    Edits,
     /// Failures, migrations and generated calls in ambient mode. Needs the program of ztunnel in `MESH_TRACER_ZTUNNEL`
     Ambient,
     /// Every fuzz target, for a short time
@@ -142,6 +144,7 @@ impl TestPart {
             Self::Late => cluster::run_late_failure_tests(workspace),
             Self::Day => cluster::run_day_tests(workspace, &cluster::ScenarioArgs::default()),
             Self::Apps => cluster::run_app_tests(workspace, &cluster::ScenarioArgs::default()),
+            Self::Edits => cluster::run_edit_tests(workspace, &cluster::ScenarioArgs::default()),
             Self::Generated => cluster::run_generated_tests(workspace, &cluster::ScenarioArgs::default()),
             Self::Ambient => cluster::run_ambient_tests(workspace),
             Self::Fuzz => fuzz::fuzz_decoders(workspace, FUZZ_SECONDS, None),

@@ -1,5 +1,7 @@
 //! Tests what a reviewer sees: SARIF, and the summary of a long answer.
 
+mod edits;
+
 use super::{GuardRun, run};
 use serde_json::Value;
 
