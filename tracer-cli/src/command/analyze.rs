@@ -72,7 +72,7 @@ fn reassure(_: AllClear) -> String {
 
 fn write_text(Analysis { answer, coverage }: &Analysis, columns: usize, out: &mut String) -> fmt::Result {
     let AnalyzeAnswer { errors, hints, guesses, workloads, calls, findings, assumptions, gaps, .. } = answer;
-    write_findings(findings, columns, out)?;
+    let is_shortened = write_findings(findings, columns, out)?;
     write_limits(assumptions, coverage, columns, out)?;
     let [errors, gaps, hints, calls, workloads] =
         [(errors, "error"), (&gaps.len(), "gap"), (hints, "hint"), (calls, "call"), (workloads, "workload")]
@@ -97,5 +97,5 @@ fn write_text(Analysis { answer, coverage }: &Analysis, columns: usize, out: &mu
             "Calls whose addresses are only in code, or in the image of an unknown application, are not checked."
         )?;
     }
-    prepend_summary(findings, &answer.gaps, out)
+    prepend_summary(findings, &answer.gaps, is_shortened, out)
 }

@@ -28,9 +28,14 @@ fn group_by_cause(findings: &[Finding]) -> Vec<Vec<&Finding>> {
     groups
 }
 
-/// Puts one line for each cause and each kind of gap before a long answer.
-pub(super) fn prepend_summary(findings: &[Finding], gaps: &[Gap], answer: &mut String) -> fmt::Result {
-    if answer.lines().count() <= LONG_ANSWER || findings.is_empty() && gaps.is_empty() {
+/// Puts one line for each cause and each kind of gap before a long or shortened answer.
+pub(super) fn prepend_summary(
+    findings: &[Finding],
+    gaps: &[Gap],
+    is_shortened: bool,
+    answer: &mut String,
+) -> fmt::Result {
+    if !is_shortened && answer.lines().count() <= LONG_ANSWER || findings.is_empty() && gaps.is_empty() {
         return Ok(());
     }
     let mut out = format!("{BOLD}Summary by cause:{BOLD:#}\n");
@@ -49,13 +54,14 @@ pub(super) fn prepend_summary(findings: &[Finding], gaps: &[Gap], answer: &mut S
 }
 
 /// Writes all findings in full if they fit into `LONG_FINDINGS` lines, and otherwise only the first of each cause.
-pub(super) fn write_findings(findings: &[Finding], columns: usize, out: &mut String) -> fmt::Result {
+/// Returns whether they are shortened.
+pub(super) fn write_findings(findings: &[Finding], columns: usize, out: &mut String) -> Result<bool, fmt::Error> {
     let (mut whole, mut shown) = (String::new(), HashMap::new());
     for finding in findings.iter().take(LONG_FINDINGS) {
         write_finding(finding, &mut shown, LONG_FINDINGS, columns, &mut whole)?;
     }
     if whole.lines().count() <= LONG_FINDINGS {
-        return out.write_str(&whole);
+        return out.write_str(&whole).map(|()| false);
     }
     shown.clear();
     for group in group_by_cause(findings) {
@@ -74,7 +80,7 @@ pub(super) fn write_findings(findings: &[Finding], columns: usize, out: &mut Str
         }
         writeln!(out)?;
     }
-    Ok(())
+    Ok(true)
 }
 
 /// Writes what was assumed, the notes and the gaps.

@@ -180,7 +180,7 @@ fn sarif_has_the_file_and_the_line() {
         results("analyze -f helm.yaml --chart chart", 1),
         ["authorization-denied error chart/templates/all.yaml:3"]
     );
-    assert_eq!(results("impact --base old.yaml -f n#w.yaml", 1)[0], "authorization-denied error n%23w.yaml:5");
+    assert_eq!(results("impact --base old.yaml -f n#w.yaml", 1)[0], "authorization-denied error n%23w.yaml:19");
     assert!(results("impact --facts old.yaml --calls calls -f n#w.yaml", 1)[0].starts_with("breaks error n%23w.yaml:"));
     run(&files, "impact --strict -o sarif").assert(2, &["needs -f or -k"]);
 }

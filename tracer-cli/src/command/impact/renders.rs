@@ -102,7 +102,7 @@ fn write_text(
     }
     write_rest(calls.len(), MAX_CALLS, "more call", out)?;
     out.push_str(if calls.is_empty() { "" } else { "\n" });
-    write_findings(findings, columns, out)?;
+    let is_shortened = write_findings(findings, columns, out)?;
     write_limits(assumptions, coverage, columns, out)?;
     let broken = calls.iter().filter(|own| own.effect == Effect::Breaks.code()).count();
     let errors = count(findings.iter().filter(|own| own.severity == Severity::Error).count() as u64, "new error");
@@ -121,5 +121,5 @@ fn write_text(
             count(*old_errors as u64, "more call")
         )?;
     }
-    prepend_summary(findings, gaps, out)
+    prepend_summary(findings, gaps, is_shortened, out)
 }

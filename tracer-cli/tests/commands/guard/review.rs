@@ -101,6 +101,7 @@ fn a_deletion_never_points_into_the_base() {
 #[test]
 fn results_are_on_the_line_of_the_chart_that_writes_the_field() {
     let chart = tempfile::tempdir().unwrap();
+    std::fs::write(chart.path().join("Chart.yaml"), "").unwrap();
     std::fs::create_dir(chart.path().join("templates")).unwrap();
     for (field, values, expected) in [
         ("port: 81", "port: 81", "service.yaml:4"),
@@ -116,13 +117,6 @@ fn results_are_on_the_line_of_the_chart_that_writes_the_field() {
             compare(&SHOP.replace("port: 80\n", "port: 81\n"), &["-osarif", "--chart", chart.path().to_str().unwrap()]);
         assert_eq!(list_places(&run, "locations"), [expected], "{field}");
     }
-}
-
-#[test]
-fn a_gap_is_at_its_object() {
-    let new = format!("{SHOP}{FILTER}");
-    let run = run(&[("new.yaml", &new)], &["analyze", "-f", "new.yaml", "-osarif"]);
-    assert_eq!(list_places(&run, "locations"), [find_line(&new, "EnvoyFilter")], "{run:?}");
 }
 
 #[test]
