@@ -90,7 +90,7 @@ fn check_preflight(route: &HttpRoute, request: &HttpRequest<'_>, caveats: &mut V
             caveats.push(Caveat::Note(GapKind::Server, text));
         }
         None => {
-            caveats.push(Caveat::Unsimulated("an origin of the route's CORS policy cannot be evaluated".to_owned()))
+            caveats.push(Caveat::Unsimulated("an origin of the route's CORS policy cannot be evaluated".to_owned()));
         }
     }
     None

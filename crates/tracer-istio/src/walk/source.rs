@@ -359,7 +359,7 @@ impl<'a> SourceProxy<'_, 'a> {
             match route::take_http_route(self.context, &mut path, &request, routes, route) {
                 Ok(destination) => match self.find_cluster(destination, routes, false) {
                     Some(cluster) => {
-                        self.connect_to_cluster(path, &cluster, self.http_reason(&cluster, own_listener), out)
+                        self.connect_to_cluster(path, &cluster, self.http_reason(&cluster, own_listener), out);
                     }
                     None => route::end_without_cluster(self.context, path, destination, out),
                 },

@@ -1,5 +1,7 @@
 //! The rewrites, redirects, header changes and CORS policies of both APIs' routes. The values of headers are dropped.
 
+#![allow(clippy::zero_sized_map_values, reason = "the API has a map of headers, and only its keys are kept")]
+
 use super::istio::{Present, StringMatch};
 use super::kubernetes::api_structs;
 use serde::de::value::MapAccessDeserializer;
