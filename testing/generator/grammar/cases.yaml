@@ -4,7 +4,7 @@
 family:
   $one: [istio-ingress, istio-ingress, istio-ingress, istio-ingress, istio-ingress, istio-ingress, istio-ingress, istio-ingress,
     gateway-api, gateway-api, gateway-api, gateway-api, gateway-api, gateway-api, gateway-api,
-    egress, egress, egress, egress, sidecars]
+    egress, egress, egress, egress, sidecars, listener-sets, listener-sets]
 
 sites:
 - {id: shop, host: shop.example.com, wildcard: "*.example.com"}
@@ -102,9 +102,11 @@ request:
   $if: {3%: true}
   $then: {path: /slow, headers: {x-delay: 700ms}}
   $else:
-    path: {$one: [/, /, /cart, /cart/items, /cartoon, /Cart, /api/v1/orders, /api/v2, /admin, /old, "/cart?debug=1", {$one: [/cart/, /cart/../admin, //admin, /%61dmin, /api]}]}
-    method: {15%: POST}
-    headers: {$one: [null, null, null, null, null, {x-user: beta}, {x-user: guest}]}
+    $merge:
+    - path: {$one: [/, /, /cart, /cart/items, /cartoon, /Cart, /api/v1/orders, /api/v2, /admin, /old, "/cart?debug=1", {$one: [/cart/, /cart/../admin, //admin, /%61dmin, /api]}]}
+    - $if: {12%: true}
+      $then: {method: OPTIONS, headers: {origin: {$one: ["https://app.example.com", "https://app.example.net"]}, access-control-request-method: {85%: POST}}}
+      $else: {method: {15%: POST}, headers: {$one: [null, null, null, null, null, {x-user: beta}, {x-user: guest}]}}
 
 # The destination of a call to $port of the gateway $entry.
 entry-address:

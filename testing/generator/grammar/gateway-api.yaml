@@ -150,7 +150,7 @@ api-rules:
       matches: [{path: {type: PathPrefix, value: /api}}]
       filters: [{type: URLRewrite, urlRewrite: {path: {type: ReplacePrefixMatch, replacePrefixMatch: /}}}]
       backendRefs: [$backend-ref]
-  - {60%: {matches: [{path: {type: PathPrefix, value: /}}], backendRefs: [$backend-ref]}}
+  - {60%: {matches: [{path: {type: PathPrefix, value: /}}], backendRefs: [$backend-ref], filters: {30%: [$cors-filter]}}}
 
 api-match:
   $one:
@@ -162,3 +162,51 @@ api-match:
   - {headers: [{name: x-user, value: beta}], path: {50%: {type: PathPrefix, value: /cart}}}
   - {headers: [{name: x-user, type: RegularExpression, value: "g.*"}]}
   - {queryParams: [{name: debug, value: "1"}]}
+
+cors-filter: {type: CORS, cors: {allowOrigins: [{$one: ["https://app.example.com", "https://*.example.net", "*"]}]}}
+
+# Teams add their hosts to the ports of `public`. Two of them can claim the same host.
+listener-sets:
+  $let: [{entry: public}, {principal: cluster.local/ns/gen-edge/sa/public-istio}]
+  $in:
+  - $merge:
+    - $idle-gateway
+    - spec:
+        allowedListeners: {namespaces: {from: All}}
+        listeners:
+        - {name: http, port: 80, protocol: HTTP, hostname: {$one: [www.example.com, www.example.com, pay.example.com, "*.example.com"]}}
+        - {name: https, port: 443, protocol: HTTPS, hostname: www.example.com, tls: {certificateRefs: [{name: site-cert}]}}
+  - {$each: $some-sites, $as: site, $do: $set-site}
+  - $backend-policies
+  - apiVersion: gateway.networking.k8s.io/v1
+    kind: BackendTLSPolicy
+    metadata: {name: legacy, namespace: gen-out}
+    spec:
+      targetRefs: [{group: "", kind: Service, name: legacy, sectionName: tls}]
+      validation: {hostname: legacy.example.com, caCertificateRefs: [{group: "", kind: ConfigMap, name: backend-ca}]}
+
+set-site:
+  $let:
+  - backend: {$one: [$web, $web, $api, {$merge: [$legacy, {http: 443}]}]}
+  - namespace: $backend.namespace
+  - name: "${word}-${site.id}"
+  - send: {$switch: $namespace, $cases: {gen-shop: {$one: [http, tls]}, else: http}}
+  - port: {$switch: $send, $cases: {tls: 443, else: 80}}
+  $in:
+  - apiVersion: gateway.networking.k8s.io/v1
+    kind: ListenerSet
+    metadata: {name: $name, namespace: $namespace}
+    spec:
+      parentRef: {name: public, namespace: gen-edge}
+      listeners:
+      - $merge:
+        - {name: site, port: $port, hostname: {$one: [$site.host, $site.host, $site.wildcard]}}
+        - {$switch: $send, $cases: {tls: {protocol: HTTPS, tls: {certificateRefs: [{name: shop-cert}]}}, else: {protocol: HTTP}}}
+  - apiVersion: gateway.networking.k8s.io/v1
+    kind: HTTPRoute
+    metadata: {name: $name, namespace: $namespace}
+    spec:
+      parentRefs: [{kind: ListenerSet, name: $name, sectionName: {30%: site}}]
+      hostnames: {60%: [$site.host]}
+      rules: $api-rules
+  - $visits

@@ -29,7 +29,7 @@ istio-site:
       $cases:
         http: [{port: $http-port, protocol: {$one: [HTTP, HTTP, HTTP, HTTP2]}, send: http}]
         grpc: [{port: $http-port, protocol: {$one: [GRPC, HTTP2, HTTP]}, send: grpc}]
-        https: [{port: $tls-port, protocol: HTTPS, send: tls, tls: {mode: SIMPLE, credentialName: $secret}}]
+        https: [{port: $tls-port, protocol: HTTPS, send: tls, tls: {$merge: [{mode: SIMPLE, credentialName: $secret}, {30%: $tls-limits}]}}]
         mutual: [{port: $tls-port, protocol: HTTPS, send: tls, tls: {mode: {$one: [MUTUAL, OPTIONAL_MUTUAL]}, credentialName: $secret}}]
         both:
         - {port: $http-port, protocol: HTTP, send: http}
@@ -131,7 +131,7 @@ http-routes:
     - $one:
       - {route: $http-destinations}
       - {route: $http-destinations}
-      - {route: $http-destinations, rewrite: {uri: /v2}}
+      - {route: $http-destinations, rewrite: {$one: [{uri: /v2}, {uri: /}, {uriRegexRewrite: {match: "^/[a-z]+(.*)", rewrite: '/admin\1'}}]}}
       - {route: $http-destinations, headers: {request: {set: {x-site: gateway}}}, mirror: {10%: {host: idle.gen-shop.svc.cluster.local}}}
       - {route: $http-destinations, timeout: 5s, retries: {50%: {attempts: 2}}}
       - {route: [{destination: {host: api.gen-pay.svc.cluster.local}}]}
@@ -140,7 +140,9 @@ http-routes:
       - {route: [{destination: {host: api.partner.example}}]}
       - {redirect: {uri: /new, redirectCode: {40%: {$one: [302, 308]}}}}
       - {directResponse: {status: {$one: [200, 403, 404, 503]}, body: {50%: {string: closed}}}}
-- {85%: {route: $http-destinations}}
+- 85%:
+    route: $http-destinations
+    corsPolicy: {30%: {allowOrigins: [{$one: [{exact: "https://app.example.com"}, {exact: "*"}, {regex: ".*[.]net"}]}], unmatchedPreflights: {40%: IGNORE}}}
 - {10%: {match: [$http-match], route: $http-destinations}}
 - {route: $http-destinations, match: [{uri: {exact: /}}]}
 
@@ -161,3 +163,10 @@ http-match:
   - {sourceLabels: {app: {$one: [ingress, cart]}}, uri: {prefix: /api}}
   - {sourceNamespace: {$one: [gen-edge, gen-shop]}, uri: {prefix: /cart}}
   - {authority: {prefix: shop}, uri: {prefix: /cart}}
+
+# A current client meets each of these.
+tls-limits:
+  $one:
+  - {minProtocolVersion: TLSV1_3}
+  - {cipherSuites: [AES128-SHA]}
+  - {maxProtocolVersion: TLSV1_2, cipherSuites: [ECDHE-ECDSA-AES128-GCM-SHA256, ECDHE-RSA-AES128-GCM-SHA256]}

@@ -70,3 +70,7 @@
 - {name: grant-missing, in: "api:ReferenceGrant", at: "", to: null}
 - {name: grant-for-other-kind, in: "api:ReferenceGrant", at: /spec/from/*/kind, to: {$one: [Gateway, HTTPRoute, TCPRoute]}}
 - {name: grant-for-other-name, in: "api:ReferenceGrant", at: "/spec/to/*/name?", to: other}
+- {name: listener-set-not-allowed, in: "api:Gateway", at: /spec/allowedListeners, to: {$one: [null, {namespaces: {from: Selector, selector: {matchLabels: {team: shop}}}}]}}
+- {name: parent-without-kind, in: "api:*Route", at: /spec/parentRefs/*/kind, to: null}
+- {name: backend-ref-is-a-host, in: "api:HTTPRoute", at: /spec/rules/*/backendRefs/*, to: {name: web.gen-shop.svc.cluster.local, port: 80}}
+- {name: tls-version-too-old, in: Gateway, at: /spec/servers/*/tls/maxProtocolVersion, to: TLSV1_1}

@@ -70,6 +70,7 @@ world:
     metadata: $metadata
     type: kubernetes.io/tls
     stringData: {tls.crt: "@certificate@", ca.crt: "@certificate@", tls.key: "@key@"}
+- {apiVersion: v1, kind: ConfigMap, metadata: {name: backend-ca, namespace: gen-out}, data: {ca.crt: "@certificate@"}}
 - $deployed-gateway
 
 deployed-gateway:

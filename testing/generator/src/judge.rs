@@ -22,7 +22,7 @@ const NO_UPSTREAM: &str = "no-healthy-upstream";
 
 /// The signs in an access log that a proxy ended a call, and the reasons that describe each. A sign is a response flag,
 /// a cluster, or the start of the details. The first row that fits decides.
-const ENDINGS: [(&[ProxyRole], &str, &[&str]); 16] = [
+const ENDINGS: [(&[ProxyRole], &str, &[&str]); 17] = [
     (&[DestinationProxy], ZTUNNEL_DENIAL, &["ambient-policy-denied"]),
     (&[SourceProxy], ZTUNNEL_NO_ENDPOINT, &[NO_UPSTREAM]),
     (&[Gateway, Waypoint, DestinationProxy], "rbac_access_denied", &["authorization-denied"]),
@@ -34,6 +34,7 @@ const ENDINGS: [(&[ProxyRole], &str, &[&str]); 16] = [
     (&[SourceProxy, Gateway, Waypoint], "NC", &[NO_UPSTREAM]),
     (&[SourceProxy, Gateway, Waypoint], "UH", &[NO_UPSTREAM]),
     (&[SourceProxy, Gateway, Waypoint], "direct_response", &["answered-by-route"]),
+    (&[SourceProxy, Gateway, Waypoint], "cors_response", &["answered-by-route"]),
     (&[SourceProxy, Gateway], "FI", &["answered-by-route"]),
     (&[Gateway], "DPE", &[WRONG_PROTOCOL]),
     (&[DestinationProxy], "DPE", &["tls-to-http-port", "not-http-on-http-port", "mtls-not-terminated"]),

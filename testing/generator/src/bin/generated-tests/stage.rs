@@ -21,7 +21,7 @@ const LABEL: &str = "generated-case";
 /// The label of the objects that istiod creates for a Gateway. They also have the labels of that Gateway.
 const DEPLOYED_BY: &str = "gateway.istio.io/managed";
 /// The kinds that a case may have.
-const CASE_KINDS: [(&str, &str); 14] = [
+const CASE_KINDS: [(&str, &str); 16] = [
     SERVICE,
     ("networking.istio.io/v1", "Gateway"),
     API_GATEWAY,
@@ -36,6 +36,8 @@ const CASE_KINDS: [(&str, &str); 14] = [
     ("gateway.networking.k8s.io/v1", "TLSRoute"),
     ("gateway.networking.k8s.io/v1", "TCPRoute"),
     ("gateway.networking.k8s.io/v1", "ReferenceGrant"),
+    ("gateway.networking.k8s.io/v1", "ListenerSet"),
+    ("gateway.networking.k8s.io/v1", "BackendTLSPolicy"),
 ];
 /// The port that istiod adds to the Service of each Gateway.
 const STATUS_PORT: u64 = 15021;
