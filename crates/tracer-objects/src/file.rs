@@ -310,6 +310,7 @@ impl<'r> FactsReader<'r> {
                 }
                 None if may_be_policy(schema::group_of(&head.api_version), &head.kind) => {}
                 None if Secret::is_announced_by(schema::group_of(&head.api_version), &head.kind) => {}
+                None if schema::is_misspelt_kind(&head.api_version, &head.kind) => {}
                 None if text.contains("\"uid\"") && !derive::KINDS.contains(&&*head.kind) => {
                     self.add_unknown(&head.kind);
                     return Ok(());
@@ -320,7 +321,8 @@ impl<'r> FactsReader<'r> {
         let source = SourceObject::new(place, raw, false)?;
         // The API server has checked an object with a uid, and may know newer fields.
         let is_manifest = source.value["metadata"]["uid"].is_null();
-        let mistakes: Vec<Mistake> = if is_manifest { source.field_mistakes().collect() } else { Vec::new() };
+        let is_unchecked = is_manifest || schema::is_misspelt_kind(source.api_version(), source.kind());
+        let mistakes: Vec<Mistake> = if is_unchecked { source.field_mistakes().collect() } else { Vec::new() };
         let is_misspelt = mistakes.iter().any(Mistake::is_about_kind);
         for mistake in mistakes {
             self.add_mistake(mistake);

@@ -4,8 +4,10 @@
 //! `struct NAME FIELD:SHAPE...`. A shape is a scalar type, `any`, the name of a struct, `[SHAPE]` or `{SHAPE}`.
 
 mod check;
+mod near_kind;
 
 pub(crate) use check::{Finding, check_object, is_similar};
+pub(crate) use near_kind::is_misspelt_kind;
 
 use crate::yaml::{self, Content, Node};
 use serde_json::{Map, Value};

@@ -3,6 +3,7 @@
 //! The API server refuses or drops a field that it does not know. So a manifest with a misspelt field does not do what
 //! its author intended, and the simulation of its other fields proves nothing.
 
+use super::near_kind::find_meant_kind;
 use super::{ApiKind, Fields, Naming, SCHEMA, Shape, group_of};
 use crate::yaml::{self, Content, Node};
 use std::fmt::Write;
@@ -136,22 +137,14 @@ fn check_unknown_kind(object: &Node, api_version: &str, kind: &str) -> Option<Fi
         );
         return Some(Finding { line: object.line, field: "kind".to_owned(), why: why.to_owned(), fix: fix.to_owned() });
     }
-    // Other projects have kinds with the same names, such as Knative's Service and Calico's NetworkPolicy.
-    let is_reserved = !group.contains('.') || group.ends_with("istio.io") || group.ends_with(".k8s.io");
-    let checked = SCHEMA.kinds.iter().filter(|known| known.shape != Shape::ANY);
-    let is_near = |known: &ApiKind| is_reserved || is_similar(group, known.group);
-    if let Some(known) = checked.clone().find(|known| known.name == kind && is_near(known)) {
-        return Some(wrong_api_version(object, known));
-    }
-    let names = checked.clone().filter(|known| known.group == group).map(|known| known.name);
-    let in_other_group = || checked.clone().find(|known| is_near(known) && known.name.eq_ignore_ascii_case(kind));
-    let meant = find_similar(kind, names).or_else(|| in_other_group().map(|known| known.name))?;
-    Some(Finding {
-        line: object.find_nearest(["kind"]).line,
-        field: "kind".to_owned(),
-        why: format!("unknown kind {}", tracer_text::phrase(kind)),
-        fix: format!("write {meant}"),
-    })
+    let (field, fix) = match find_meant_kind(api_version, kind) {
+        Some(meant) if meant.name == kind => return Some(wrong_api_version(object, meant)),
+        Some(meant) => ("kind", format!("write {}", meant.name)),
+        None if kind.is_ascii() && api_version.is_ascii() => return None,
+        None => (if kind.is_ascii() { "apiVersion" } else { "kind" }, "use only ASCII characters".to_owned()),
+    };
+    let why = format!("unknown {field} {}", tracer_text::phrase(object.text_of(field)));
+    Some(Finding { line: object.find_nearest([field]).line, field: field.to_owned(), why, fix })
 }
 
 fn wrong_api_version(object: &Node, ApiKind { group, name, versions, shape: _ }: &ApiKind) -> Finding {
@@ -333,7 +326,7 @@ pub(crate) fn is_similar(wrong: &str, name: &str) -> bool {
 }
 
 /// Counts the edits between two names. Case, underscores and hyphens do not count.
-fn count_edits(one: &str, other: &str) -> usize {
+pub(super) fn count_edits(one: &str, other: &str) -> usize {
     let fold = |name: &str| name.replace(['_', '-'], "").to_ascii_lowercase();
     strsim::osa_distance(&fold(one), &fold(other))
 }
