@@ -86,7 +86,7 @@ pub(crate) fn deploy(
     delete_objects(index, deleted);
     remove_replaced(index, &replaced, &deltas);
     for delta in deltas {
-        let delta = merge_with_mesh(index, delta);
+        let delta = merge_with_mesh(index, index.keep_status(delta));
         index.apply(NOW, &delta);
     }
     for deployment in workloads.iter().filter_map(GatewayDeployment::read) {

@@ -142,7 +142,7 @@ fn explain_local_end(index: &Index, from: Caller, call: &Call, end: traps::Local
 /// Makes a predicted rejection one possibility, if something that is not simulated can prevent it.
 fn doubt_rejection(index: &Index, verdict: Verdict, outcomes: &[Outcome]) -> Verdict {
     let mut caveats = outcomes.iter().flat_map(|outcome| &outcome.caveats);
-    let is_doubtful = index.is_remote_cluster() || caveats.any(|caveat| matches!(caveat, Caveat::Unsimulated(_)));
+    let is_doubtful = index.is_remote_cluster() || caveats.any(Caveat::can_prevent_rejection);
     if verdict.class != Class::Rejected || !is_doubtful {
         return verdict;
     }

@@ -7,6 +7,7 @@
 mod config_map;
 mod decode;
 mod environment;
+mod envoy_patch;
 mod gateway;
 mod gateway_api;
 mod injector;
@@ -21,6 +22,7 @@ mod route_effects;
 
 pub use config_map::*;
 pub use environment::ContainerEnvironment;
+pub use envoy_patch::PatchValue;
 pub use gateway::*;
 pub use gateway_api::*;
 pub use injector::*;

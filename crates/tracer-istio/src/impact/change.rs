@@ -27,6 +27,8 @@ pub struct ChangedObject {
     pub kind: Kind,
     pub key: ObjectKey,
     pub action: ObjectAction,
+    /// Whether the old or the new object can affect a call in a way that the simulation leaves out.
+    pub is_unsimulated: bool,
 }
 
 /// What a change does to an object, in the words of kubectl.
@@ -85,6 +87,12 @@ impl ChangedFacts<'_> {
     pub fn apply(&mut self, change: &[Delta]) -> Result<(), InvalidChange> {
         let mut stale_services = StaleServices::default();
         for delta in change {
+            let is_unsimulated = match delta {
+                Delta::Remove(kind, key) => self.has_unsimulated(*kind, key),
+                _ => delta
+                    .fact()
+                    .is_some_and(|new| is_unsimulated_fact(new) || self.has_unsimulated(new.kind(), &new.key())),
+            };
             let (kind, key, action) = match delta {
                 Delta::Upsert(fact) | Delta::UpsertPartly(fact, _) => {
                     let (kind, key) = (fact.kind(), fact.key());
@@ -106,10 +114,14 @@ impl ChangedFacts<'_> {
                 self.changed_namespaces
                     .insert(if kind == Kind::Namespace { &key.name } else { &key.namespace }.clone());
             }
-            self.objects.push(ChangedObject { kind, key, action });
+            self.objects.push(ChangedObject { kind, key, action, is_unsimulated });
         }
         self.rewrite_slices(stale_services);
         Ok(())
+    }
+
+    fn has_unsimulated(&self, kind: Kind, key: &ObjectKey) -> bool {
+        is_unsimulated(kind) && self.trial.undo_delta(kind, key).fact().is_some_and(is_unsimulated_fact)
     }
 
     /// Adds or replaces `pods` and deletes `deleted`, as the controllers of workloads do. A replaced pod must keep its
@@ -196,7 +208,7 @@ impl ChangedFacts<'_> {
         let left_out = keep_status(self.trial.left_out_of(fact.kind(), &fact.key()), left_out);
         let left_out = left_out.as_ref();
         // The facts have too little of an object that is not simulated to show that it stays the same.
-        if !is_unsimulated(fact.kind()) && self.trial.has_fact(fact, left_out) {
+        if !is_unsimulated_fact(fact) && self.trial.has_fact(fact, left_out) {
             return ObjectAction::Unchanged;
         }
         match fact {
@@ -314,6 +326,29 @@ fn keep_status(current: Option<&UnreadObject>, applied: Option<&UnreadObject>) -
 pub fn is_unsimulated(kind: Kind) -> bool {
     matches!(kind, Kind::EnvoyFilter | Kind::WasmPlugin | Kind::TrafficExtension)
         || Kind::PLUGIN_POLICIES.contains(&kind)
+}
+
+fn is_unsimulated_fact(fact: &Fact) -> bool {
+    is_unsimulated(fact.kind()) && !matches!(fact, Fact::EnvoyFilter(filter) if filter.is_passive())
+}
+
+impl Index {
+    /// Returns a manifest's object with the age and the status of the existing one, which `kubectl apply` keeps.
+    pub fn keep_status(&self, manifest: Delta) -> Delta {
+        let Some(fact) = manifest.fact().filter(|fact| self.has_object(fact.kind(), &fact.key())) else {
+            return manifest;
+        };
+        let merged = match fact {
+            // The caller decides which labels and addresses these keep.
+            Fact::Namespace(_) | Fact::Node(_) | Fact::Pod(_) | Fact::Service(_) => None,
+            _ => merge_with_current(self, fact).ok().flatten(),
+        };
+        let merged = Box::new(merged.unwrap_or_else(|| fact.clone()));
+        match keep_status(self.left_out_of(fact.kind(), &fact.key()), manifest.left_out()) {
+            Some(left_out) => Delta::UpsertPartly(merged, left_out),
+            None => Delta::Upsert(merged),
+        }
+    }
 }
 
 /// Returns the object as the cluster will have it, or `None` for a new pod or node. Fails with the reason why the API

@@ -152,7 +152,7 @@ pub(crate) fn check_custom<'a>(
             continue;
         }
         let set = PolicySet { enforcer: Enforcer::Envoy, policies: vec![policy], mesh };
-        let matched = set.find_match(request, false);
+        let matched = set.find_match(request, &[], false);
         match (matched.decisive, known) {
             // Without a valid provider, the proxy denies every call that the policy matches (`getBadCustomDenyRules`).
             // By default, istiod allows only one provider for each workload. If the policies name several providers,
@@ -175,7 +175,17 @@ pub(crate) fn check_access<'a>(
     policies: &[&'a AuthorizationPolicy],
     request: &AccessRequest<'_>,
 ) -> AccessDecision<'a> {
-    decide(Enforcer::Envoy, mesh, policies, request)
+    check_after_login(mesh, policies, request, &[])
+}
+
+/// Like [`check_access`], but the headers that match `login_headers` have unknown values.
+pub(crate) fn check_after_login<'a>(
+    mesh: &'a MeshConfig,
+    policies: &[&'a AuthorizationPolicy],
+    request: &AccessRequest<'_>,
+    login_headers: &[Name],
+) -> AccessDecision<'a> {
+    decide(Enforcer::Envoy, mesh, policies, request, login_headers)
 }
 
 /// Returns whether one rule of a policy matches a call in Envoy.
@@ -186,7 +196,8 @@ pub(crate) fn matches_rule(
     request: &AccessRequest<'_>,
 ) -> MaybeMatch {
     let (policy_namespace, is_allow) = (&policy.key.namespace, policy.action == AuthorizationAction::Allow);
-    RuleEvaluation { enforcer: Enforcer::Envoy, request, mesh, policy_namespace, is_allow }.matches(rule)
+    RuleEvaluation { enforcer: Enforcer::Envoy, request, mesh, policy_namespace, is_allow, login_headers: &[] }
+        .matches(rule)
 }
 
 /// Applies the DENY policies first. If no DENY policy matches and ALLOW policies exist, one ALLOW policy must match.
@@ -195,20 +206,21 @@ fn decide<'a>(
     mesh: &'a MeshConfig,
     policies: &[&'a AuthorizationPolicy],
     request: &AccessRequest<'_>,
+    login_headers: &[Name],
 ) -> AccessDecision<'a> {
     let with_action = |action: AuthorizationAction| PolicySet {
         enforcer,
         policies: policies.iter().copied().filter(|policy| policy.action == action).collect(),
         mesh,
     };
-    let denying = with_action(AuthorizationAction::Deny).find_match(request, false);
+    let denying = with_action(AuthorizationAction::Deny).find_match(request, login_headers, false);
     if let Some((policy, rule)) = denying.decisive {
         let denied_by = Some(Denial { policy: &policy.key, rule: Some(rule) });
         return AccessDecision { denied_by, ..AccessDecision::default() };
     }
     let mut doubts = denying.open;
     let allowing = with_action(AuthorizationAction::Allow);
-    let allowed = allowing.find_match(request, true);
+    let allowed = allowing.find_match(request, login_headers, true);
     let mut denied_by = None;
     if allowed.decisive.is_none()
         && let Some(first) = allowing.policies.first()
@@ -231,12 +243,12 @@ struct FoundMatch<'a> {
 }
 
 impl<'a> PolicySet<'a> {
-    fn find_match(&self, request: &AccessRequest<'_>, is_allow: bool) -> FoundMatch<'a> {
+    fn find_match(&self, request: &AccessRequest<'_>, login_headers: &[Name], is_allow: bool) -> FoundMatch<'a> {
         let mut found = FoundMatch { decisive: None, open: Vec::new() };
         for policy in &self.policies {
             for (position, rule) in policy.rules.iter().enumerate() {
                 let (enforcer, mesh, policy_namespace) = (self.enforcer, self.mesh, &policy.key.namespace);
-                let evaluation = RuleEvaluation { enforcer, request, mesh, policy_namespace, is_allow };
+                let evaluation = RuleEvaluation { enforcer, request, mesh, policy_namespace, is_allow, login_headers };
                 let is_match = match enforcer {
                     Enforcer::Envoy => evaluation.matches(rule),
                     Enforcer::Ztunnel => evaluation.matches_in_ztunnel(rule),
@@ -269,6 +281,7 @@ struct RuleEvaluation<'e> {
     /// on a TCP connection. In an ALLOW policy, istiod then leaves out the whole rule, because the rule would allow too
     /// much without that condition. In other policies, istiod leaves out only the condition.
     is_allow: bool,
+    login_headers: &'e [Name],
 }
 
 impl RuleEvaluation<'_> {
@@ -366,6 +379,7 @@ impl RuleEvaluation<'_> {
             // Proxies between the client and the destination set headers such as `x-request-id`, so their values are
             // unknown.
             Attribute::RequestHeader(name) if name.starts_with("x-") && is_set_by_proxies(name) => None,
+            Attribute::RequestHeader(name) if self.login_headers.iter().any(|set| matches_pattern(set, name)) => None,
             Attribute::RequestHeader(name) => {
                 head.map(|head| head.header(name).is_some_and(|found| value == "*" || matches_pattern(value, &found)))
             }
@@ -461,7 +475,7 @@ impl Attribute {
 }
 
 /// Returns whether a text matches a value of a policy: `*`, `*suffix`, `prefix*`, or the text itself (`StringMatcher`).
-fn matches_pattern(pattern: &str, text: &str) -> bool {
+pub(super) fn matches_pattern(pattern: &str, text: &str) -> bool {
     match (pattern.strip_prefix('*'), pattern.strip_suffix('*')) {
         (Some(""), _) => !text.is_empty(),
         (Some(suffix), _) => text.ends_with(suffix),

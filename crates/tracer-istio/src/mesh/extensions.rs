@@ -73,13 +73,15 @@ fn applies(patch: &EnvoyPatch, used: &UsedConfiguration<'_>) -> bool {
     match patch.target {
         PatchTarget::Listener => matches_listener(patch, used),
         PatchTarget::NetworkFilter => used.has_chain && matches_listener(patch, used),
-        PatchTarget::HttpFilter => used.has_http_filters && matches_listener(patch, used),
+        PatchTarget::HttpFilter | PatchTarget::LoginFilter { .. } => {
+            used.has_http_filters && matches_listener(patch, used)
+        }
         // The names of a gateway's route configurations are not compared.
         PatchTarget::Route if used.direction == PatchContext::Gateway => used.has_http_filters,
         PatchTarget::Route => used.routes.as_ref().is_some_and(|routes| matches_routes(patch, routes)),
         PatchTarget::Cluster => used.cluster.as_ref().is_some_and(|cluster| matches_cluster(patch, cluster)),
         PatchTarget::Other => true,
-        PatchTarget::Unused => false,
+        PatchTarget::Unused | PatchTarget::Passive => false,
     }
 }
 

@@ -10,7 +10,7 @@ use super::gateway_api::HostRoutes;
 use super::hosts::{hosts_overlap, is_subset_of};
 use super::index::Index;
 use super::registry::{RegistryPort, RegistryService, ServiceRegistry};
-use super::release::{self, IstioRelease};
+use super::release::{self, IstioRelease, ReleaseDifference};
 use crate::net::{Ktime, Name};
 use ipnet::IpNet;
 use rustc_hash::FxHashMap as HashMap;
@@ -28,7 +28,7 @@ pub struct ProxyScope<'a> {
     pub sidecar: Option<&'a Sidecar>,
     pub as_of: Ktime,
     /// Whether the proxy uses the addresses that istiod allocates for ServiceEntries (`nodeUsesAutoallocatedIPs`).
-    pub(super) uses_allocated: bool,
+    pub(crate) uses_allocated: bool,
 }
 
 /// The policy for connections to addresses without a listener.
@@ -146,7 +146,7 @@ impl<'a> ProxyScope<'a> {
     ///
     /// If no egress listener imports the host, Istio uses the service with this host in the client's namespace, even if
     /// `exportTo` hides the service. If that namespace has no such service, Istio uses the Kubernetes Service, or else
-    /// the oldest service (`pickBestVisibleNamespace`).
+    /// the oldest service (`pickBestVisibleNamespace`). Older releases take the first namespace by name.
     pub(crate) fn find_route_target(&self, host: &str) -> Option<MergedService<'a>> {
         self.find_imported(host).or_else(|| {
             let client = &self.proxy.key.namespace;
@@ -154,9 +154,11 @@ impl<'a> ProxyScope<'a> {
                 service.key.namespace == *client && !self.proxy.is_gateway() || self.export_rank(service).is_some()
             };
             let visible = self.index.services_named(host).iter().filter(is_visible);
+            let is_by_name = self.sidecar.is_some() && self.has_difference(ReleaseDifference::FirstNamespaceWins);
             let preferred = visible.min_by_key(|service| {
                 let is_kubernetes = service.registry == ServiceRegistry::Kubernetes;
-                (service.key.namespace != *client, !is_kubernetes, service.created, &service.key.namespace)
+                let namespace = &service.key.namespace;
+                (namespace != client, is_by_name.then_some(namespace), !is_kubernetes, service.created, namespace)
             });
             preferred.map(MergedService::from)
         })
@@ -219,6 +221,11 @@ impl<'a> ProxyScope<'a> {
         IstioRelease::of(self.control_plane(), [self.proxy])
     }
 
+    /// Returns whether the istiod that configures the proxy has this behaviour.
+    pub(crate) fn has_difference(&self, difference: ReleaseDifference) -> bool {
+        difference.applies(self.control_plane(), self.release())
+    }
+
     /// Returns the settings of the istiod that configures the proxy.
     pub(crate) fn control_plane(&self) -> &'a ControlPlane {
         &self.index.revision_of(self.proxy).istiod
@@ -230,8 +237,7 @@ impl<'a> ProxyScope<'a> {
     /// `serviceEntryVisibility` can narrow the `exportTo` of a ServiceEntry, but never widen it (`serviceExportTo`).
     pub(crate) fn export_rank(&self, service: &RegistryService) -> Option<u8> {
         let owner = &service.key.namespace;
-        let rank =
-            self.export_rank_in(service.export_to.as_ref().unwrap_or(&self.mesh.default_service_export_to), owner)?;
+        let rank = self.export_rank_in(service.export_to.as_ref(), &self.mesh.default_service_export_to, owner)?;
         let limit = self.mesh.service_entry_visibility.as_ref().filter(|limit| limit.applies_to_sidecars);
         match limit.map_or(Visibility::Public, |limit| limit.of_service(self.index, service)) {
             Visibility::Public => Some(rank),
@@ -242,13 +248,19 @@ impl<'a> ProxyScope<'a> {
 
     pub(crate) fn virtual_service_export_rank(&self, service: &VirtualService) -> Option<u8> {
         let default = &self.mesh.default_virtual_service_export_to;
-        self.export_rank_in(service.export_to.as_ref().unwrap_or(default), &service.key.namespace)
+        self.export_rank_in(service.export_to.as_ref(), default, &service.key.namespace)
     }
 
-    fn export_rank_in(&self, export: &ExportTo, owner: &str) -> Option<u8> {
+    fn export_rank_in(&self, export: Option<&ExportTo>, default: &ExportTo, owner: &str) -> Option<u8> {
         if !is_discovered(self.index, self.mesh, owner) {
             return None;
         }
+        let export = export.unwrap_or_else(|| match default {
+            ExportTo::Namespaces(names) if self.has_difference(ReleaseDifference::NarrowDefaultExport) => {
+                if names.iter().any(|name| name == ".") { &ExportTo::OwnNamespace } else { &ExportTo::NoNamespace }
+            }
+            _ => default,
+        });
         export.rank(owner, &self.proxy.key.namespace)
     }
 }

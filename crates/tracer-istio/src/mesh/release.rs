@@ -4,8 +4,12 @@
 //! the proxy does not matter: Istio's code for these rules never calls `Proxy.VersionGreaterOrEqual`. For example, a
 //! proxy of version 1.30 follows the rules of 1.31 as soon as istiod is upgraded to 1.31.
 //!
-//! Some settings, such as `ALLOW_ANY_DYNAMIC_DNS`, exist only in newer releases. This module has no rules for them: if
-//! a cluster uses such a setting, the simulation assumes that istiod supports it.
+//! The module `differences` has the table of these rules. If a cluster uses a newer setting without a row, such as
+//! `ALLOW_ANY_DYNAMIC_DNS`, the simulation assumes that istiod supports it.
+
+mod differences;
+
+pub(crate) use differences::{DifferenceEffect, ReleaseDifference};
 
 use super::facts::{ControlPlane, Enrolment, NativeSidecars, Pod};
 use crate::net::Name;
@@ -13,6 +17,8 @@ use crate::net::Name;
 /// The oldest and the newest minor release against which our tests check the simulation.
 pub(crate) const OLDEST_CHECKED: MinorRelease = MinorRelease(1, 30);
 pub(crate) const NEWEST_CHECKED: MinorRelease = MinorRelease(1, 32);
+/// The oldest minor release whose differences are in the table.
+pub(crate) const OLDEST_KNOWN: MinorRelease = MinorRelease(1, 24);
 
 /// The first two numbers of a version.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -23,13 +29,20 @@ pub(crate) struct MinorRelease(u32, u32);
 pub(crate) struct IstioRelease([u32; 3]);
 
 impl ControlPlane {
+    /// Returns whether an image tag or a label names a release of Istio, unlike `latest` or a vendor's `3.0.1`.
+    pub fn is_release(tag: &str) -> bool {
+        IstioRelease::parse(tag) != IstioRelease::UNKNOWN
+    }
+
     /// Returns whether new sidecars are native ones (`DetectNativeSidecar`), or `None` if the facts leave that open.
     pub fn injects_native_sidecars(&self, oldest_kubelet: Option<u16>) -> Option<bool> {
         let is_supported = oldest_kubelet.map(|minor| minor >= 33);
         match self.native_sidecars {
             NativeSidecars::Always => Some(true),
             NativeSidecars::Never => Some(false),
-            NativeSidecars::Unset if IstioRelease::of(self, []).minor() < MinorRelease(1, 27) => Some(false),
+            NativeSidecars::Unset if ReleaseDifference::NoNativeSidecars.is_in(IstioRelease::of(self, [])) => {
+                Some(false)
+            }
             NativeSidecars::Auto | NativeSidecars::Unset => is_supported,
             NativeSidecars::Unknown => is_supported.filter(|is_supported| !is_supported),
         }
@@ -37,20 +50,26 @@ impl ControlPlane {
 }
 
 impl IstioRelease {
+    const UNKNOWN: Self = Self([u32::MAX; 3]);
+
     /// Returns the release of `istiod`. If its version is unknown, returns the newest version among the sidecars of
     /// `pods`, because istiod is at least as new as the sidecars that it injected.
     pub(crate) fn of<'p>(istiod: &ControlPlane, pods: impl IntoIterator<Item = &'p Pod>) -> Self {
-        let of_sidecars = || pods.into_iter().filter_map(sidecar_version).map(|tag| Self::parse(tag)).max();
-        istiod.version.as_deref().map(Self::parse).or_else(of_sidecars).unwrap_or(Self([u32::MAX; 3]))
+        let of_sidecars = || pods.into_iter().filter_map(proxy_version).map(|tag| Self::parse(tag)).max();
+        istiod.version.as_deref().map(Self::parse).or_else(of_sidecars).unwrap_or(Self::UNKNOWN)
     }
 
     /// Parses an image tag such as `1.30.3`.
     fn parse(tag: &str) -> Self {
-        let mut parts = tag.splitn(3, '.').map(|part| {
+        let mut parts = tag.trim_start_matches('v').splitn(3, '.').map(|part| {
             let digits = part.find(|c: char| !c.is_ascii_digit()).unwrap_or(part.len());
             part[..digits].parse().unwrap_or(u32::MAX)
         });
-        Self(std::array::from_fn(|_| parts.next().unwrap_or(u32::MAX)))
+        match std::array::from_fn(|_| parts.next().unwrap_or(u32::MAX)) {
+            // The charts in Istio's repository and in istioctl have the placeholder 1.0.0.
+            version @ [1, 1..1000, _] => Self(version),
+            _ => Self::UNKNOWN,
+        }
     }
 
     fn minor(self) -> MinorRelease {
@@ -68,31 +87,32 @@ impl IstioRelease {
     /// Returns whether an empty `workloadSelector` of a ServiceEntry selects all workloads of the namespace. In newer
     /// releases, it selects none (`serviceentry/conversion.go services`).
     pub(crate) fn selects_all_if_empty(self) -> bool {
-        !self.has_fix(&[[1, 30, 5], [1, 31, 1]])
+        ReleaseDifference::EmptySelectorSelectsAll.is_in(self)
     }
 
     /// Returns whether the `workloadSelector` of a ServiceEntry also selects pods that are not ready
     /// (`PodCache.onEvent`).
     pub(crate) fn selects_unready_pods(self, istiod: &ControlPlane) -> bool {
-        self.has_fix(&[[1, 31, 3]]) && (istiod.sends_unready_by_default || istiod.always_sends_unready)
+        !ReleaseDifference::OnlyReadyPodsSelected.is_in(self)
+            && (istiod.sends_unready_by_default || istiod.always_sends_unready)
     }
 
     /// Returns whether a subset without a TLS mode inherits the top-level mode of its DestinationRule. This rule
     /// affects only istiod's decision whether an endpoint gets mutual TLS (`tlsModeForDestinationRule`).
     pub(crate) fn inherits_tls_mode_in_subsets(self) -> bool {
-        self >= Self([1, 31, 0])
+        !ReleaseDifference::SubsetLacksTlsMode.is_in(self)
     }
 
     /// Returns whether several Service ports with protocol detection can add their TCP filter chains to the same
     /// listener. Older releases ignore such a port if the listener already detects the protocol
     /// (`buildSidecarOutboundListener`).
     pub(crate) fn merges_detected_ports(self) -> bool {
-        self >= Self([1, 32, 0])
+        !ReleaseDifference::OneDetectedPort.is_in(self)
     }
 
     /// Returns whether an AuthorizationPolicy compares methods without regard to case (`matcher.MethodMatcher`).
     pub(crate) fn ignores_case_of_methods(self) -> bool {
-        self.has_fix(&[[1, 29, 9], [1, 30, 6], [1, 31, 2]])
+        !ReleaseDifference::MethodsHaveCase.is_in(self)
     }
 }
 
@@ -108,7 +128,7 @@ pub(crate) fn excludes_egress_hosts(istiod: &ControlPlane, pod: &Pod, entries: &
     // entry such as `~/example.com` is a hint that istiod is at least 1.31: in older releases, it has no effect, so a
     // user would have no reason to write it.
     let suggests_newer_istiod = || istiod.version.is_none() && exclusions().any(|rest| rest != "/*");
-    IstioRelease::of(istiod, [pod]) >= IstioRelease([1, 31, 0])
+    !ReleaseDifference::NoEgressExclusions.is_in(IstioRelease::of(istiod, [pod]))
         || exclusions().any(|rest| !rest.starts_with('/'))
         || suggests_newer_istiod()
 }
@@ -118,10 +138,18 @@ pub(crate) fn is_checked(tag: &str) -> bool {
     (OLDEST_CHECKED..=NEWEST_CHECKED).contains(&IstioRelease::parse(tag).minor())
 }
 
-/// Returns the image tag of the pod's sidecar.
-fn sidecar_version(pod: &Pod) -> Option<&Name> {
+/// Returns whether the release with this image tag is older than the table of differences.
+pub(crate) fn is_too_old(tag: &str) -> bool {
+    IstioRelease::parse(tag).minor() < OLDEST_KNOWN
+}
+
+/// Returns the image tag of the pod's sidecar, or the version with which Istio's chart has labelled a gateway.
+pub(crate) fn proxy_version(pod: &Pod) -> Option<&Name> {
     match &*pod.enrolment {
         Enrolment::Sidecar(sidecar) => sidecar.version.as_ref(),
+        Enrolment::Gateway if pod.labels.get("app.kubernetes.io/part-of")? == "istio" => {
+            pod.labels.get("app.kubernetes.io/version").filter(|label| ControlPlane::is_release(label))
+        }
         _ => None,
     }
 }

@@ -1,5 +1,6 @@
 //! RequestAuthentication: the tokens (JWTs) that the proxy of a workload accepts (`authn/policy_applier.go JwtFilter`).
 
+use super::authorization::matches_pattern;
 use super::facts::{JwtRule, Labels, MeshConfig, ObjectKey, RequestAuthentication};
 use super::index::Index;
 use super::proxy_scope::is_discovered;
@@ -77,10 +78,24 @@ pub(crate) fn check_tokens<'a>(
     }
 }
 
+/// Returns a policy that looks for a token in a header that matches one of the patterns.
+pub(crate) fn find_reader_of<'a>(policies: &[&'a RequestAuthentication], patterns: &[Name]) -> Option<&'a ObjectKey> {
+    let is_set = |header: &str| patterns.iter().any(|pattern| matches_pattern(pattern, &header.to_ascii_lowercase()));
+    let reads = |rule: &JwtRule| {
+        rule.has_default_places() && is_set("authorization")
+            || rule.from_headers.iter().any(|(name, _)| is_set(name))
+            || !rule.from_cookies.is_empty() && is_set("cookie")
+    };
+    policies.iter().find(|policy| policy.rules.iter().any(reads)).map(|policy| &policy.key)
+}
+
 impl JwtRule {
+    fn has_default_places(&self) -> bool {
+        self.from_headers.is_empty() && self.from_params.is_empty() && self.from_cookies.is_empty()
+    }
+
     /// Returns the text of the token that this rule finds in a request (`Extractor::extract`).
     pub fn find_token_text(&self, request: &RequestHead) -> Option<String> {
-        let is_default = self.from_headers.is_empty() && self.from_params.is_empty() && self.from_cookies.is_empty();
         let in_header = |name: &str, prefix: &str| {
             let value = request.header(name)?;
             if prefix.is_empty() {
@@ -101,7 +116,7 @@ impl JwtRule {
             let unquoted = value.strip_prefix('"').and_then(|value| value.strip_suffix('"'));
             Some(unquoted.unwrap_or(value).to_owned())
         };
-        if is_default {
+        if self.has_default_places() {
             return in_header("authorization", "Bearer ").or_else(|| in_param("access_token"));
         }
         let headers = self.from_headers.iter().find_map(|(name, prefix)| in_header(name, prefix));

@@ -1,6 +1,11 @@
 //! Step D2 of `docs/classification.md`, for policies: whether RequestAuthentication and AuthorizationPolicy let a call
 //! pass the destination's proxy.
 
+mod login;
+
+pub(super) use login::ProxyGuards;
+
+use super::caveats::releases::find_policy_caveats;
 use super::context::{ArrivalDecision, CallContext, ChosenCluster, HopEndpoint, SourceDecisions, SourcePath, Trace};
 use super::first_bytes::sni_of;
 use super::outcome::{ArrivalEnd, CallSource, Caveat, ClientBytes, Component, DestinationArrival, MaybeKnown};
@@ -34,6 +39,8 @@ pub(super) struct AccessCheck<'a> {
     pub(super) doubts: Vec<(&'a ObjectKey, AccessDoubt)>,
     /// A RequestAuthentication that may or may not accept the token.
     pub(super) unknown_token: Option<&'a ObjectKey>,
+    /// The caveats about policies that the release of istiod cannot read.
+    pub(super) too_new: Vec<Caveat>,
 }
 
 /// The policy that refuses a call.
@@ -63,7 +70,8 @@ pub(super) fn check<'a, T: Trace>(
     // connection to `HBONE_PORT`, such as an observed tunnel from a gateway, because the calls inside the tunnel can go
     // to any port.
     if arrival.arrival.by_ztunnel && endpoint.address.port != HBONE_PORT {
-        return check_at_ztunnel(context, &path.decisions, endpoint, mesh, &policies);
+        let too_new = find_policy_caveats(&scope, &policies);
+        return AccessCheck { too_new, ..check_at_ztunnel(context, &path.decisions, endpoint, mesh, &policies) };
     }
     let is_http = reads_http(path, endpoint.encryption, arrival);
     let authentications =
@@ -107,10 +115,10 @@ pub(super) fn check<'a, T: Trace>(
         sni: find_server_name(path, endpoint.encryption, arrival),
         http: is_http.then(|| HttpAccess { authority: host, head, kept_method, token, release: scope.release() }),
     };
-    let allows_several = scope.control_plane().allows_several_providers;
-    let custom = authorization::check_custom(context.index, mesh, &policies, &request, allows_several);
-    let decision = authorization::check_access(mesh, &policies, &request);
-    combine(custom, token, decision, !is_http && path.sends == ClientBytes::Nothing)
+    let authentications: Vec<_> = authentications().collect();
+    let guards =
+        ProxyGuards { scope: &scope, policies: &policies, authentications: &authentications, caveats: &path.caveats };
+    decide(context, &guards, &request, token, !is_http && path.sends == ClientBytes::Nothing)
 }
 
 /// A call as a gateway sees it.
@@ -158,10 +166,33 @@ pub(super) fn check_at_gateway<'a>(
             release: scope.release(),
         }),
     };
+    let guards = ProxyGuards { scope, policies: &policies, authentications: &authentications, caveats: &[] };
+    decide(context, &guards, &request, token, *call.sends == ClientBytes::Nothing)
+}
+
+/// Applies the policies of an Envoy. A refusal stands only if no login service can prevent it.
+pub(super) fn decide<'a>(
+    context: &CallContext<'_>,
+    guards: &ProxyGuards<'_, 'a>,
+    request: &AccessRequest<'_>,
+    mut token: TokenCheck<'a>,
+    is_silent: bool,
+) -> AccessCheck<'a> {
+    let ProxyGuards { scope, policies, authentications, .. } = *guards;
     let allows_several = scope.control_plane().allows_several_providers;
-    let custom = authorization::check_custom(context.index, scope.mesh, &policies, &request, allows_several);
-    let decision = authorization::check_access(scope.mesh, &policies, &request);
-    combine(custom, token, decision, *call.sends == ClientBytes::Nothing)
+    let custom = authorization::check_custom(context.index, scope.mesh, policies, request, allows_several);
+    let mut decision = authorization::check_access(scope.mesh, policies, request);
+    let is_refused = decision.denied_by.is_some() || matches!(token, TokenCheck::Refused(_));
+    if let Some(http) = request.http.as_ref().filter(|_| is_refused) {
+        let headers = guards.find_login_headers(context, &custom, request.destination.port);
+        if !headers.is_empty() {
+            token =
+                request_authentication::find_reader_of(authentications, &headers).map_or(token, TokenCheck::Unknown);
+            let request = AccessRequest { http: Some(HttpAccess { token, ..http.clone() }), ..request.clone() };
+            decision = authorization::check_after_login(scope.mesh, policies, &request, &headers);
+        }
+    }
+    AccessCheck { too_new: find_policy_caveats(scope, policies), ..combine(custom, token, decision, is_silent) }
 }
 
 /// Evaluates the policies of a pod in ambient mode. ztunnel decides before it reads any bytes from the client. So the
@@ -200,7 +231,7 @@ fn check_at_ztunnel<'a>(
 }
 
 /// Combines the decisions in the order of Envoy's filters. The first refusal decides.
-pub(super) fn combine<'a>(
+fn combine<'a>(
     custom: AccessDecision<'a>,
     token: TokenCheck<'a>,
     decision: AccessDecision<'a>,
@@ -226,6 +257,7 @@ pub(super) fn combine<'a>(
             refusal,
             lacks_only_identity: false,
             cause: None,
+            too_new: Vec::new(),
             allowed_by: decision.allowed_by,
             doubts,
             unknown_token: match token {
@@ -326,7 +358,7 @@ impl AccessCheck<'_> {
         });
         let token =
             self.unknown_token.map(|policy| Caveat::UnknownToken { policy: policy.clone(), pod: pod.key.name.clone() });
-        doubts.chain(token)
+        doubts.chain(token).chain(self.too_new.iter().cloned())
     }
 
     /// Adds a step with the policy that decides, if there is one. `at` is the proxy that enforces the policy.

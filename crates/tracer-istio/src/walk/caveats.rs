@@ -1,6 +1,8 @@
 //! Caveats: reasons why a simulated outcome may be wrong, such as a missing mesh configuration, an unchecked version of
 //! Istio, or an EnvoyFilter.
 
+pub(super) mod releases;
+
 use super::access;
 use super::context::{ArrivalDecision, CallContext, HopEndpoint, SourceCapture, SourcePath, Trace};
 use super::first_bytes::sni_of;
@@ -18,7 +20,7 @@ use std::sync::Arc;
 
 /// Adds caveats about the source's pod and about `pods`, the possible destinations of the call. A pod causes a caveat
 /// if the facts lack the mesh configuration of its revision, or if the simulation was not checked against its version
-/// of Istio.
+/// of Istio. The differences between releases that touch the path are caveats too.
 pub(super) fn add_caveats<'a, T: Trace>(
     context: &CallContext<'a>,
     path: &mut SourcePath<'_, T>,
@@ -28,16 +30,20 @@ pub(super) fn add_caveats<'a, T: Trace>(
         let revision = context.index.missing_revision(pod);
         let missing_revision = revision.map(|revision| Caveat::missing_revision(&pod.key, revision));
         path.caveats.extend(missing_revision.filter(|caveat| !path.caveats.contains(caveat)));
-        let sidecar_version = match &*pod.enrolment {
-            Enrolment::Sidecar(proxy) => proxy.version.as_ref(),
-            Enrolment::Ambient(_) => None,
-            _ => continue,
-        };
-        let istiod = &context.index.revision_of(pod).istiod;
-        let unchecked = istiod.version.iter().chain(sidecar_version).find(|version| !release::is_checked(version));
-        let caveat = unchecked.cloned().map(Caveat::UncheckedVersion);
-        path.caveats.extend(caveat.filter(|caveat| !path.caveats.iter().any(|known| caveat.repeats(known))));
+        if *pod.enrolment == Enrolment::None {
+            continue;
+        }
+        let versions = context.index.revision_of(pod).istiod.version.iter().chain(release::proxy_version(pod));
+        for version in versions.filter(|version| !release::is_checked(version)) {
+            let caveat = Caveat::UncheckedVersion(version.clone());
+            if !path.caveats.iter().any(|known| caveat.repeats(known)) {
+                path.caveats.push(caveat);
+            }
+        }
     }
+    let mut differences = releases::find_route_caveats(context, &path.sends, &path.decisions);
+    differences.retain(|caveat| !path.caveats.contains(caveat));
+    path.caveats.extend(differences);
 }
 
 /// Returns a caveat for each EnvoyFilter and WasmPlugin that this path depends on. Such an object changes a part of the
@@ -78,7 +84,7 @@ pub(super) fn find_waypoint_extension_caveats<'a>(
 ) -> Vec<Caveat> {
     let index = scope.proxy.index;
     let attached = scope.policy_namespaces(service).into_iter().flat_map(|namespace| {
-        let filters = index.envoy_filters(namespace).iter();
+        let filters = index.envoy_filters(namespace).iter().filter(|filter| !filter.is_passive());
         let filters = filters.map(|filter| (Kind::EnvoyFilter, &filter.key, &filter.targets));
         filters.chain(index.plugins(namespace).map(|(kind, plugin)| (kind, &plugin.key, &plugin.targets)))
     });

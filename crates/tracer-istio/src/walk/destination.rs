@@ -10,6 +10,7 @@ use crate::mesh::protocol::ListenerProtocol;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::xds::client_tls::HopEncryption;
 use crate::mesh::xds::inbound;
+use crate::net::INBOUND_PORT;
 use smallvec::{SmallVec, smallvec};
 
 /// The kind of the application's first bytes, as far as inbound filter chains distinguish it.
@@ -84,6 +85,8 @@ pub(super) fn simulate<'a>(
     let protocol = inbound_port.map_or(ListenerProtocol::Auto, |port| port.protocol);
     let times_out = !scope.mesh.protocol_detection_timeout.is_zero();
     let (end, waits_in_codec) = match encryption {
+        // The filter chain `virtualInbound-blackhole` keeps the proxy from calling itself.
+        _ if port == INBOUND_PORT && encryption != HopEncryption::Hbone => (ArrivalEnd::NotForwarded, false),
         HopEncryption::MeshTls if mode.mode == MtlsMode::Disable => (ArrivalEnd::MtlsNotTerminated, false),
         HopEncryption::MeshTls if !endpoint.accepts_certificate => (ArrivalEnd::IdentityMismatch, false),
         HopEncryption::MeshTls => match_inside_mesh_tls(protocol, payload),

@@ -332,9 +332,8 @@ fn evaluate_endpoint<'a, T: Trace>(
         ArrivalEnd::PolicyDenied => Reason::AmbientPolicyDenied,
         ArrivalEnd::AccessDenied => Reason::AuthorizationDenied,
         ArrivalEnd::TokenRefused => Reason::TokenRefused,
-        // This arm is never reached: only the module `waypoint` creates `NotForwarded`, and that module sets the reason
-        // itself.
-        ArrivalEnd::NotForwarded => Reason::NoHealthyUpstream,
+        // Waypoints and gateways set their reasons themselves, so this is a call to the inbound port of a sidecar.
+        ArrivalEnd::NotForwarded => Reason::Blackhole,
     };
     let causes = match (reason, payload) {
         (Reason::NotHttpOnHttpPort, PayloadKind::InvalidHttp) => Causes::from_slice(&[Cause::InvalidRequest]),

@@ -81,7 +81,8 @@ pub(super) fn add_arrival_step<T: Trace>(
         ArrivalEnd::IdentityMismatch => "the client's proxy does not accept the pod's certificate for this Service",
         ArrivalEnd::PolicyDenied if access.refusal.is_some() => "ztunnel accepts the connection",
         ArrivalEnd::PolicyDenied => "a policy of ztunnel denies it",
-        ArrivalEnd::AccessDenied | ArrivalEnd::TokenRefused | ArrivalEnd::NotForwarded => "a filter chain matches",
+        ArrivalEnd::AccessDenied | ArrivalEnd::TokenRefused => "a filter chain matches",
+        ArrivalEnd::NotForwarded => "the proxy's own port leads to BlackHoleCluster, the connection is closed",
     };
     if let (true, Some(mode)) = (decision.arrival.captured, decision.mode) {
         let port = || match decision.port {

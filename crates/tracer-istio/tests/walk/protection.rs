@@ -67,7 +67,12 @@ fn build_mesh(seed: u64) -> Mesh {
     let outbound = if choices.one_in(4) { OutboundPolicy::RegistryOnly } else { OutboundPolicy::AllowAny };
     mesh.change_config(|config| {
         config.outbound = outbound;
-        let provider = AuthorizationProvider { name: "opa".into(), service: HOSTS[0].into(), http_only: true };
+        let provider = AuthorizationProvider {
+            name: "opa".into(),
+            service: HOSTS[0].into(),
+            http_only: true,
+            sets_headers: Vec::new(),
+        };
         config.authorization_providers = vec![provider];
     });
     mesh.mtls_mode("istio-system", choices.pick(&[MtlsMode::Strict, MtlsMode::Permissive]));

@@ -13,6 +13,7 @@ use tracer_istio::mesh::facts::{
     self, ControlPlane, ExportTo, MeshSetting, NativeSidecars, OutboundPolicy, PathNormalization, Visibility,
 };
 use tracer_istio::mesh::hosts::ClusterDomain;
+use tracer_istio::net::Name;
 
 const NORMALIZATIONS: [(&str, PathNormalization); 6] = [
     ("", PathNormalization::Base),
@@ -48,7 +49,10 @@ pub(super) fn lower_control_plane(
         // `Kubernetes` is the name of a cluster that was not set up for a mesh of several.
         may_span_clusters: variable(IstiodContainer::CLUSTER_ID).is_some_and(|id| !matches!(id, "" | "Kubernetes"))
             || setting(IstiodContainer::EXTERNAL_ISTIOD, false),
-        version: container.and_then(|container| image_tag(container.image.as_deref()?)),
+        version: find_version(deployment),
+        release_switches: ControlPlane::release_variables()
+            .filter_map(|name| Some((name, parse_go_bool(variable(name)?)?)))
+            .collect(),
         balances_headless: setting(IstiodContainer::BALANCES_HEADLESS, defaults.balances_headless),
         reads_gateway_api: setting(IstiodContainer::READS_GATEWAY_API, defaults.reads_gateway_api),
         selects_workload_entries: setting(IstiodContainer::SELECTS_WORKLOAD_ENTRIES, defaults.selects_workload_entries),
@@ -70,6 +74,14 @@ pub(super) fn lower_control_plane(
         },
         ..defaults
     }
+}
+
+/// Returns istiod's release. An image can have only a digest, or a tag with a vendor's own version.
+fn find_version(deployment: &object::Deployment) -> Option<Name> {
+    let tag = deployment.istiod_container().and_then(|container| image_tag(container.image.as_deref()?));
+    let labels = ["app.kubernetes.io/version", "operator.istio.io/version"].into_iter();
+    let labels = labels.filter_map(|key| deployment.metadata.labels.get(key)).map(|label| to_name(label));
+    tag.clone().into_iter().chain(labels).find(|version| ControlPlane::is_release(version)).or(tag)
 }
 
 fn parse_domain(text: &str, values: &mut ValueParser) -> Option<ClusterDomain> {
@@ -248,6 +260,11 @@ fn lower_authorization_provider(provider: &object::ExtensionProvider) -> Option<
         name: to_name(name),
         service: to_pattern(&service.service),
         http_only: envoy_ext_authz_http.is_some(),
+        // The answer of a gRPC service can set any header.
+        sets_headers: envoy_ext_authz_http.as_ref().map_or_else(
+            || vec!["*".into()],
+            |http| http.headers_to_upstream_on_allow.iter().map(|name| to_name(&name.to_ascii_lowercase())).collect(),
+        ),
     })
 }
 

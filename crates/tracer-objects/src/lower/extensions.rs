@@ -2,7 +2,7 @@
 
 use super::security::{lower_selector, lower_targets};
 use super::values::{to_labels, to_object_key, to_pattern};
-use crate::object;
+use crate::object::{self, PatchValue};
 use tracer_istio::mesh::facts::{self, PatchContext, PatchTarget, TrafficSelector};
 use tracer_istio::net::Name;
 
@@ -20,7 +20,12 @@ pub(super) fn lower_envoy_filter(filter: &object::EnvoyFilter) -> facts::EnvoyFi
 fn lower_patch(patch: &object::EnvoyPatch) -> facts::EnvoyPatch {
     let object::EnvoyPatch { apply_to, r#match, patch } = patch;
     let object::EnvoyMatch { context, proxy, listener, route_configuration, cluster } = r#match;
+    let neighbour = &*listener.filter_chain.filter.sub_filter.name;
     let target = match &**apply_to {
+        _ if is_passive(apply_to, patch, neighbour) => PatchTarget::Passive,
+        "HTTP_FILTER" if patch.value == PatchValue::LoginFilter => {
+            PatchTarget::LoginFilter { is_late: is_after_policies(&patch.operation, neighbour) }
+        }
         "LISTENER" | "LISTENER_FILTER" | "FILTER_CHAIN" => PatchTarget::Listener,
         "NETWORK_FILTER" => PatchTarget::NetworkFilter,
         "HTTP_FILTER" => PatchTarget::HttpFilter,
@@ -54,6 +59,28 @@ fn lower_patch(patch: &object::EnvoyPatch) -> facts::EnvoyPatch {
         service: to_optional_pattern(&cluster.service),
         subset: to_optional_pattern(&cluster.subset),
     }
+}
+
+/// Returns whether a patch leaves the outcome of every call as it is. `neighbour` is the HTTP filter that it matches.
+fn is_passive(apply_to: &str, patch: &object::PatchOperation, neighbour: &str) -> bool {
+    let is_filter = matches!(apply_to, "HTTP_FILTER" | "NETWORK_FILTER");
+    match (patch.value, &*patch.operation) {
+        (PatchValue::PassiveFields, "MERGE") => true,
+        (PatchValue::PassiveSettings, "MERGE")
+        | (PatchValue::PassiveFilter, "MERGE" | "INSERT_BEFORE" | "INSERT_FIRST") => is_filter,
+        // The router must stay the last filter.
+        (PatchValue::PassiveFilter, "INSERT_AFTER") => {
+            is_filter && !neighbour.is_empty() && !neighbour.ends_with("router")
+        }
+        (PatchValue::PassiveFilter, "REPLACE") => is_filter && neighbour == "istio.stats",
+        _ => false,
+    }
+}
+
+/// Returns whether an inserted HTTP filter surely runs after the proxy's policies (`buildHTTPConnectionManager`).
+fn is_after_policies(operation: &str, neighbour: &str) -> bool {
+    matches!(operation, "INSERT_BEFORE" | "INSERT_AFTER")
+        && matches!(neighbour.rsplit('.').next(), Some("grpc_stats" | "fault" | "cors" | "stats" | "router"))
 }
 
 pub(super) fn lower_wasm_plugin(plugin: &object::WasmPlugin) -> facts::WasmPlugin {

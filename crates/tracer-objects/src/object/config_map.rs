@@ -83,6 +83,7 @@ api_structs! {
     }
     ProviderService {
         service: String,
+        headers_to_upstream_on_allow: Vec<String>,
     }
 }
 

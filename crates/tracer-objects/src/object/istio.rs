@@ -336,9 +336,10 @@ api_structs! {
         r#match: EnvoyMatch,
         patch: PatchOperation,
     }
-    /// How a patch changes its target. The patch's `value`, which contains Envoy configuration, is not read.
+    /// How a patch changes its target.
     PatchOperation {
         operation: String,
+        value: super::PatchValue,
     }
     EnvoyMatch {
         context: String,
@@ -358,13 +359,17 @@ api_structs! {
     FilterChainMatch {
         sni: String,
         destination_port: i64,
+        filter: FilterMatch,
+    }
+    FilterMatch {
+        sub_filter: NameMatch,
     }
     RouteConfigurationMatch {
         name: String,
         port_number: i64,
-        vhost: VirtualHostMatch,
+        vhost: NameMatch,
     }
-    VirtualHostMatch {
+    NameMatch {
         name: String,
     }
     ClusterMatch {

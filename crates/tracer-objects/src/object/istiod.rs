@@ -4,6 +4,7 @@ use super::istio::Present;
 use super::kubernetes::{Argument, Metadata, api_structs};
 use crate::fields::is_marked_variable;
 use serde::{Deserialize, Serialize};
+use tracer_istio::mesh::facts::ControlPlane;
 
 api_structs! {
     Deployment {
@@ -113,7 +114,11 @@ impl From<FullIstiodContainer> for IstiodContainer {
         if name != Self::NAME {
             return Self::default();
         }
-        env.retain(|variable| Self::KEPT.contains(&&*variable.name) || is_marked_variable(&variable.name));
+        env.retain(|variable| {
+            Self::KEPT.contains(&&*variable.name)
+                || is_marked_variable(&variable.name)
+                || ControlPlane::release_variables().any(|name| name == variable.name)
+        });
         let words: Vec<&str> = command.iter().chain(&args).map(Argument::as_str).collect();
         // If a flag is repeated, its last value counts.
         let domain = words.iter().enumerate().rev().find_map(|(at, word)| match *word {

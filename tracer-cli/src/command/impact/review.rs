@@ -10,7 +10,7 @@ use tracer_api::{Coverage, Gap, ObjectImpact};
 use tracer_istio::gap::GapKind;
 use tracer_istio::impact::{
     CallChange, ChangedFacts, ChangedObject, Effect, EffectDoubt, GatewayState, LostIstiod, ObjectAction, TrackedCall,
-    TrackedRoutes, UsedIstiod, is_unsimulated,
+    TrackedRoutes, UsedIstiod,
 };
 use tracer_istio::mesh::facts::{Delta, Fact, Kind, ObjectKey, Pod};
 use tracer_istio::mesh::index::Index;
@@ -92,7 +92,7 @@ impl ChangeReview {
             object.kind != Kind::Secret && (object.kind != Kind::Pod || object.action != ObjectAction::NotEvaluated)
         };
         let facts_objects = facts.objects().iter().filter(is_listed);
-        let all = facts_objects.clone().map(|ChangedObject { kind, key, action }| (kind.api_name(), key, *action));
+        let all = facts_objects.clone().map(|ChangedObject { kind, key, action, .. }| (kind.api_name(), key, *action));
         let all =
             all.chain(workloads.iter().map(|ChangedWorkload { kind, key, action }| (kind.as_str(), key, *action)));
         let to_scope = |namespace: &Name| (*namespace != root && !namespace.is_empty()).then(|| namespace.clone());
@@ -113,7 +113,7 @@ impl ChangeReview {
             }
             objects.push(ObjectImpact { object, action: action.code().into() });
         }
-        for object in facts_objects.filter(|own| is_unsimulated(own.kind) && own.action != ObjectAction::NotFound) {
+        for object in facts_objects.filter(|object| object.is_unsimulated) {
             let text = format!("the effect of {} {} is not simulated", object.kind.name(), object.key);
             gaps.push(ChangeGap::unsimulated(text, GapScope::Marked));
         }

@@ -11,7 +11,7 @@ use crate::mesh::protocol::Protocol;
 use crate::mesh::proxy_scope::{ProxyScope, is_discovered};
 use crate::mesh::registry::{RegistryPort, RegistryService};
 use crate::mesh::xds::inbound::{DeclaringObject, find_inbound_port};
-use crate::net::{Name, OUTBOUND_PORT};
+use crate::net::{INBOUND_PORT, Name, OUTBOUND_PORT};
 use crate::verdict::{Cause, Reason, reason_text};
 use crate::walk::outcome::{ClientBytes, HopTarget};
 
@@ -236,6 +236,11 @@ pub(super) fn describe_blackhole(context: &FixContext<'_>) -> CaseTexts {
     let (explanation, remedy) = if context.call.to.port == OUTBOUND_PORT {
         (
             "The client called port 15001, which is its proxy's own, so the proxy closed the connection.",
+            "Use another port.",
+        )
+    } else if context.call.to.port == INBOUND_PORT {
+        (
+            "Port 15006 belongs to the server's proxy, which closes every connection that is addressed to it.",
             "Use another port.",
         )
     } else {

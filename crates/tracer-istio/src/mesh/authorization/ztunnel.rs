@@ -16,7 +16,7 @@ pub(crate) fn check_connection<'a>(
     policies: &[&'a AuthorizationPolicy],
     request: &AccessRequest<'_>,
 ) -> AccessDecision<'a> {
-    let with_all = decide(Enforcer::Ztunnel, mesh, policies, request);
+    let with_all = decide(Enforcer::Ztunnel, mesh, policies, request, &[]);
     // With sidecars, an empty selector selects all pods. In ambient mode, `selector: {}` selects no pod
     // (`buildWorkloadPolicies`), and the effect of `selector: {matchLabels: {}}` depends on how istiod decodes the
     // empty map. The facts do not distinguish these two forms. So decide both with and without the policies that have
@@ -26,7 +26,7 @@ pub(crate) fn check_connection<'a>(
         return with_all;
     }
     let (uncertain, certain): (Vec<_>, Vec<_>) = policies.iter().copied().partition(has_empty_selector);
-    let without_uncertain = decide(Enforcer::Ztunnel, mesh, &certain, request);
+    let without_uncertain = decide(Enforcer::Ztunnel, mesh, &certain, request, &[]);
     if with_all.denied_by.is_some() == without_uncertain.denied_by.is_some() {
         return AccessDecision { doubts: with_all.doubts, ..without_uncertain };
     }

@@ -129,6 +129,8 @@ pub struct AuthorizationProvider {
     pub service: Name,
     /// The service checks HTTP requests, but not TCP connections (`envoyExtAuthzHttp`).
     pub http_only: bool,
+    /// The headers that the service can set in a request that it allows. A name can begin or end with `*`.
+    pub sets_headers: Vec<Name>,
 }
 
 /// The policy for connections to unknown destinations.
@@ -156,8 +158,10 @@ pub struct ControlPlane {
     pub domain: ClusterDomain,
     /// Whether `CLUSTER_ID` or `EXTERNAL_ISTIOD` is set as for a mesh of several clusters.
     pub may_span_clusters: bool,
-    /// The image tag as written, such as `1.30.3`.
+    /// The release as the image tag or a label has it, such as `1.30.3`.
     pub version: Option<Name>,
+    /// The values of those [`Self::release_variables`] that are set.
+    pub release_switches: Vec<(&'static str, bool)>,
     /// `PILOT_ENABLE_EDS_FOR_HEADLESS_SERVICES`: for a headless Service, the client's proxy chooses a pod instead of
     /// keeping the destination address.
     pub balances_headless: bool,
@@ -198,6 +202,7 @@ impl ControlPlane {
             domain: ClusterDomain::default(),
             may_span_clusters: false,
             version: None,
+            release_switches: Vec::new(),
             balances_headless: false,
             reads_gateway_api: true,
             selects_workload_entries: true,

@@ -16,6 +16,13 @@ pub struct EnvoyFilter {
     pub patches: Vec<EnvoyPatch>,
 }
 
+impl EnvoyFilter {
+    /// Returns whether the object leaves the outcome of every call as it is.
+    pub fn is_passive(&self) -> bool {
+        !self.patches.is_empty() && self.patches.iter().all(|patch| patch.target == PatchTarget::Passive)
+    }
+}
+
 /// A patch of an EnvoyFilter, with the conditions under which it applies. A condition that is `None` always holds.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EnvoyPatch {
@@ -45,6 +52,11 @@ pub enum PatchTarget {
     Listener,
     NetworkFilter,
     HttpFilter,
+    /// An HTTP filter that may add a token or other headers to a request, such as `ext_authz`.
+    LoginFilter {
+        /// Whether it runs after the policies of its own proxy.
+        is_late: bool,
+    },
     /// A route configuration, virtual host or route.
     Route,
     Cluster,
@@ -52,6 +64,8 @@ pub enum PatchTarget {
     Other,
     /// A patch that affects no call by itself, such as a patch that adds an Envoy cluster.
     Unused,
+    /// A patch that only logs, counts, traces or sets headers of answers.
+    Passive,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

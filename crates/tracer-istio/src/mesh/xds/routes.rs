@@ -7,6 +7,7 @@ use crate::mesh::hosts::hosts_overlap;
 use crate::mesh::index::HasCreationTime;
 use crate::mesh::proxy_scope::{EgressImports, EgressScope, ProxyScope};
 use crate::mesh::registry::{RegistryPort, RegistryService};
+use crate::mesh::release::ReleaseDifference;
 use crate::mesh::request::{MaybeMatch, RequestHead, all_match, any_matches};
 use crate::net::Name;
 use smallvec::SmallVec;
@@ -136,7 +137,8 @@ impl<'a> RouteConfiguration<'_, 'a> {
             let has_address = |service: &&Arc<RegistryService>| !self.scope.addresses_of(service).is_empty();
             return self.choose_service(index.services_with_ip(ip).iter().filter(has_address).filter(is_eligible));
         }
-        if let Some(virtual_host) = by_hostname(name.strip_suffix('.').unwrap_or(name)) {
+        let without_dot = name.strip_suffix('.').filter(|_| !self.scope.has_difference(ReleaseDifference::NoFinalDot));
+        if let Some(virtual_host) = by_hostname(without_dot.unwrap_or(name)) {
             return Some(virtual_host);
         }
         let suffix = index.domain().suffix();

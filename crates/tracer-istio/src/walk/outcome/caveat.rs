@@ -4,7 +4,9 @@ use crate::gap::GapKind;
 use crate::mesh::authorization::AccessDoubt;
 use crate::mesh::facts::{Kind, ObjectKey, UnreadValue, UnsimulatedField};
 use crate::mesh::network_policy::CutLifeline;
-use crate::mesh::release::{NEWEST_CHECKED, OLDEST_CHECKED};
+use crate::mesh::release::{
+    DifferenceEffect, NEWEST_CHECKED, OLDEST_CHECKED, OLDEST_KNOWN, ReleaseDifference, is_too_old,
+};
 use crate::net::Name;
 use crate::verdict::Symptom;
 use std::fmt;
@@ -18,15 +20,16 @@ pub enum Caveat {
     UnknownToken { policy: ObjectKey, pod: Name },
     /// An EnvoyFilter or WasmPlugin changes configuration that the call uses.
     Extension { kind: Kind, key: ObjectKey, pod: Name },
-    /// The simulation's rules were not checked against this version of a sidecar or of its istiod. An answer has at
-    /// most one such caveat.
+    /// The simulation's rules were not checked against this version of a proxy or of its istiod. It is a gap only for a
+    /// release that is older than the table of differences.
     UncheckedVersion(Name),
+    /// The release of istiod treats this object in its own way.
+    Release { difference: ReleaseDifference, kind: Kind, key: ObjectKey },
     /// The call is delivered, but lacks a protection that was meant for it.
     Finding(Symptom, String),
     /// An EnvoyFilter or WasmPlugin is attached to the waypoint that the call passes.
     WaypointExtension { kind: Kind, key: ObjectKey },
-    /// Wraps an `AuthorizationPolicy` or `UnknownToken` caveat whose policy applies to the waypoint, and not to the
-    /// destination.
+    /// Wraps a caveat about a policy that applies to the waypoint, and not to the destination.
     WaypointPolicy(Box<Caveat>),
     /// The answer depends on a value that mesh-tracer cannot read. For some fields, such as an mTLS mode, the
     /// simulation tries every valid value in place of the unreadable one.
@@ -66,9 +69,10 @@ impl Caveat {
 
     pub fn kind(&self) -> GapKind {
         match self {
-            Self::AuthorizationPolicy { .. } | Self::UnknownToken { .. } | Self::WaypointPolicy(_) => GapKind::Policies,
+            Self::AuthorizationPolicy { .. } | Self::UnknownToken { .. } => GapKind::Policies,
+            Self::WaypointPolicy(caveat) => caveat.kind(),
             Self::Extension { .. } | Self::WaypointExtension { .. } => GapKind::Extension,
-            Self::UncheckedVersion(_) => GapKind::Version,
+            Self::UncheckedVersion(_) | Self::Release { .. } => GapKind::Version,
             Self::Finding(Symptom::WaypointBypassed, _) => GapKind::Waypoint,
             Self::Unread { .. } => GapKind::UnreadValue,
             Self::Field { field, .. } if field.is_known => GapKind::UnsimulatedField,
@@ -86,11 +90,9 @@ impl Caveat {
     pub fn can_hide_failure(&self) -> bool {
         match self {
             // The outcomes contain every route that the request may take.
-            Self::UnseenMatch { .. }
-            | Self::Finding(..)
-            | Self::UncheckedVersion(_)
-            | Self::Note(..)
-            | Self::ChangedFacts => false,
+            Self::UnseenMatch { .. } | Self::Finding(..) | Self::Note(..) | Self::ChangedFacts => false,
+            Self::UncheckedVersion(version) => is_too_old(version),
+            Self::Release { difference, .. } => difference.effect() != DifferenceEffect::Verdict,
             // Only the question shows whether the client dials a name.
             Self::CutLifeline(cut) => cut.is_of_istiod(),
             Self::AuthorizationPolicy { .. }
@@ -105,6 +107,14 @@ impl Caveat {
             | Self::Injection(..)
             | Self::Missing(_)
             | Self::Gap(..) => true,
+        }
+    }
+
+    /// Returns whether a call that the simulation rejects may work for this reason.
+    pub fn can_prevent_rejection(&self) -> bool {
+        match self.without_waypoint() {
+            Self::Release { difference, .. } => difference.effect() == DifferenceEffect::Open,
+            caveat => matches!(caveat, Self::Unsimulated(_)),
         }
     }
 
@@ -128,7 +138,8 @@ impl Caveat {
 
     /// Returns whether `self` adds nothing to an answer that already has the caveat `other`.
     pub(crate) fn repeats(&self, other: &Self) -> bool {
-        self == other || matches!((self, other), (Self::UncheckedVersion(_), Self::UncheckedVersion(_)))
+        self == other
+            || matches!((self, other), (Self::UncheckedVersion(new), Self::UncheckedVersion(old)) if is_too_old(old) || !is_too_old(new))
     }
 
     pub(crate) fn missing_revision(pod: &ObjectKey, revision: &str) -> Self {
@@ -162,6 +173,10 @@ impl fmt::Display for Caveat {
             Caveat::Extension { kind, key, pod } => {
                 write!(f, "{} {key} changes the configuration of {pod} for this call and is not simulated", kind.name())
             }
+            Caveat::UncheckedVersion(version) if is_too_old(version) => {
+                write!(f, "this call uses Istio {version}, and the rules of releases before {OLDEST_KNOWN} are unknown")
+            }
+            Caveat::Release { difference, kind, key } => write!(f, "{} {key}: {difference}", kind.api_name()),
             Caveat::UncheckedVersion(version) => write!(
                 f,
                 "this call uses Istio {version}, but the rules were checked only with {OLDEST_CHECKED} to {NEWEST_CHECKED}"

@@ -1,12 +1,13 @@
 //! The policies that a waypoint enforces.
 
 use super::WaypointProxy;
-use crate::mesh::authorization::{self, AccessDoubt, AccessRequest, HttpAccess};
+use crate::mesh::authorization::{AccessDoubt, AccessRequest, HttpAccess};
 use crate::mesh::protocol::Protocol;
 use crate::mesh::registry::RegistryPort;
 use crate::mesh::request_authentication::{self, TokenCheck};
 use crate::mesh::xds::client_tls::HopEncryption;
-use crate::walk::access::{self, AccessCheck};
+use crate::walk::access::{self, AccessCheck, ProxyGuards};
+use crate::walk::caveats::find_waypoint_extension_caveats;
 use crate::walk::context::SourcePath;
 use crate::walk::first_bytes::sni_of;
 use crate::walk::outcome::ClientBytes;
@@ -16,7 +17,7 @@ impl<'a> WaypointProxy<'_, 'a> {
     /// So a condition on the port means the Service's port, and not the target port.
     pub(super) fn check_access<T>(&self, path: &SourcePath<'a, T>, port: Option<&RegistryPort>) -> AccessCheck<'a> {
         let (client, scope) = (self.client, &self.scope);
-        let (index, mesh) = (client.index, scope.proxy.mesh);
+        let index = client.index;
         let service = self.service.map(AsRef::as_ref);
         let namespaces = scope.policy_namespaces(service);
         let policies = namespaces.iter().flat_map(|namespace| index.authorization_policies(namespace));
@@ -25,6 +26,7 @@ impl<'a> WaypointProxy<'_, 'a> {
         let policies: Vec<_> = policies.map(AsRef::as_ref).collect();
         let rules = namespaces.iter().flat_map(|namespace| index.request_authentications(namespace));
         let mut rules = rules.map(AsRef::as_ref).filter(|rule| scope.is_target(&rule.key, &rule.targets, service));
+        let authentications: Vec<_> = rules.clone().collect();
         let head = client.call.request.as_deref();
         let (token, http) = match (path.decisions.took_http_chain, head) {
             (false, _) => (TokenCheck::None, None),
@@ -71,9 +73,9 @@ impl<'a> WaypointProxy<'_, 'a> {
             sni: sni_of(&path.sends).filter(|_| reads_server_name).unwrap_or_default(),
             http,
         };
-        let allows_several = scope.proxy.control_plane().allows_several_providers;
-        let custom = authorization::check_custom(index, mesh, &policies, &request, allows_several);
-        let decision = authorization::check_access(mesh, &policies, &request);
-        access::combine(custom, token, decision, path.sends == ClientBytes::Nothing)
+        let caveats = &find_waypoint_extension_caveats(scope, service);
+        let guards =
+            ProxyGuards { scope: &scope.proxy, policies: &policies, authentications: &authentications, caveats };
+        access::decide(client, &guards, &request, token, path.sends == ClientBytes::Nothing)
     }
 }
