@@ -20,7 +20,7 @@ use super::ClassGuard;
 use super::batch::{QuestionReader, error_line};
 use super::facts::{ClusterSnapshot, NOW, add_assumptions, drop_assumed_changes};
 use crate::client;
-use crate::names::{NameScope, OUTSIDE_ADDRESS};
+use crate::names::NameScope;
 use crate::records::{RecordSource, RecordStream, StreamItem};
 use anyhow::anyhow;
 use spread::VerdictSpread;
@@ -297,14 +297,7 @@ impl Explainer {
         let gaps = others.flat_map(|outcome| outcome.caveats).filter(Caveat::can_hide_failure);
         gaps.for_each(|caveat| coverage.add_caveat(&caveat));
         let fixed = worst.iter().take(MAX_FIXED_CALLS);
-        let mut rejected: Vec<_> =
-            fixed.filter_map(|call| RejectedCall::new(call, &explanation.verdict, NOW)).collect();
-        // A patch for a stand-in address would not repair the real call.
-        if worst[0].to.ip == OUTSIDE_ADDRESS && !question.to.contains(&OUTSIDE_ADDRESS.to_string()) {
-            let answer = ExplainAnswer::new(&explanation).with_fix(&find_fix(index, &rejected));
-            rejected
-                .retain(|_| answer.patch.as_ref().is_none_or(|patch| !patch.contains(&OUTSIDE_ADDRESS.to_string())));
-        }
+        let rejected: Vec<_> = fixed.filter_map(|call| RejectedCall::new(call, &explanation.verdict, NOW)).collect();
         let fix = drop_assumed_changes(assumed, find_fix(index, rejected.as_slice()));
         let mut answer = ExplainAnswer::new(&explanation).with_fix(&fix);
         // The remedy of a rejected call mentions DNS already.
