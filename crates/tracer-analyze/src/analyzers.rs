@@ -3,6 +3,7 @@
 
 mod ambient;
 mod applications;
+mod destinations;
 mod named;
 mod outside;
 mod peers;
@@ -11,8 +12,9 @@ mod relabel;
 pub(crate) mod routes;
 mod scrapes;
 mod services;
+mod startup;
 
-pub(crate) use policies::has_open_rules;
+pub(crate) use policies::has_address_rules;
 
 use crate::call::{ImpliedCall, add_user_ids};
 use crate::evidence::Evidence;
@@ -21,15 +23,16 @@ use crate::report::AnalysisReport;
 type Analyzer = fn(&Evidence<'_>, &mut AnalysisReport) -> Vec<ImpliedCall>;
 
 /// If several analyzers are equally sure of a call, the first one describes it.
-const ANALYZERS: [Analyzer; 8] = [
+const ANALYZERS: [Analyzer; 9] = [
+    routes::find_calls,
     applications::find_calls,
     named::find_calls,
     peers::find_calls,
     scrapes::find_calls,
     outside::find_calls,
     services::find_calls,
-    routes::find_calls,
     ambient::report_findings,
+    startup::report_findings,
 ];
 
 pub(crate) fn find_calls(evidence: &Evidence<'_>, report: &mut AnalysisReport) -> Vec<ImpliedCall> {

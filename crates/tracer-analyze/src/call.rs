@@ -5,10 +5,12 @@ use std::sync::Arc;
 use tracer_api::Severity;
 use tracer_apps::FirstBytes;
 use tracer_istio::mesh::facts::{ObjectKey, Pod};
+use tracer_istio::mesh::gateway::ObjectField;
 use tracer_istio::mesh::index::Index;
 use tracer_istio::mesh::protocol::Protocol;
 use tracer_istio::mesh::request::RequestHead;
-use tracer_istio::net::Endpoint;
+use tracer_istio::net::{Endpoint, Name};
+use tracer_istio::verdict::Reason;
 use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
 use tracer_objects::derive::STAND_IN_NAMESPACE;
 
@@ -18,6 +20,12 @@ pub(crate) const BY_IP: &str = "<pod-ip>";
 /// The two pods that stand for clients which the manifests do not contain.
 pub(crate) const PLAIN_CLIENT: &str = "plain";
 pub(crate) const MESHED_CLIENT: &str = "meshed";
+
+/// The name of the unknown clients of a Service or of a route inside the mesh.
+pub(crate) const MESH_CLIENTS: &str = "a client in the mesh";
+
+/// The start of the names of the pods that stand for the gateways which the manifests do not contain.
+pub(crate) const ASSUMED_GATEWAY: &str = "assumed-gateway";
 
 /// A port that stands for any undeclared one.
 pub(crate) const ANY_PORT: u16 = 61001;
@@ -60,6 +68,23 @@ pub(crate) enum CallDetail {
     /// How a client outside the mesh can get mutual TLS.
     WayIntoMesh(&'static str),
     Scrape(Scrape),
+    Route(Box<RuleOrigin>),
+}
+
+/// The rule of a route from which a call is derived.
+#[derive(Clone)]
+pub(crate) struct RuleOrigin {
+    pub(crate) route: ObjectField,
+    /// The pod and the server of the gateway. `None` inside the mesh.
+    pub(crate) gateway: Option<(ObjectKey, ObjectField)>,
+    /// A request with a longer path and another method that the rule takes too.
+    pub(crate) wider: Option<Arc<RequestHead>>,
+    /// The regular expressions among the rule's conditions.
+    pub(crate) expressions: Vec<Name>,
+    /// Whether a destination fails, whatever other manifests have.
+    pub(crate) has_sure_fault: bool,
+    /// Whether the gateway offers the route on no other port.
+    pub(crate) is_only_port: bool,
 }
 
 /// The scrape of one port of a workload.
@@ -144,6 +169,10 @@ impl ImpliedCall {
         Self { topic: topic.into(), ..self }
     }
 
+    pub(crate) fn rule(&self) -> Option<&RuleOrigin> {
+        if let CallDetail::Route(rule) = &self.detail { Some(rule) } else { None }
+    }
+
     pub(crate) fn is_sure(&self) -> bool {
         self.certainty == Certainty::Sure
     }
@@ -155,6 +184,15 @@ impl CallWay {
         edit(Arc::make_mut(self.call.request.get_or_insert_default()));
     }
 
+    /// Returns the call with every request that it may carry, unless the manifests show the request.
+    pub(crate) fn with_any_request(&self) -> Call {
+        let call = self.call.clone();
+        if self.has_known_request || !matches!(call.sends, ClientBytes::Http { .. }) {
+            return call;
+        }
+        Call { request: None, circumstances: Circumstances { any_request: true, ..call.circumstances }, ..call }
+    }
+
     /// Returns the value of `explain --send`.
     pub(crate) fn send(&self) -> &'static str {
         if self.call.request.as_ref().is_some_and(|head| head.is_http10) { "http1.0" } else { self.wire.code() }
@@ -162,6 +200,11 @@ impl CallWay {
 }
 
 impl Client {
+    /// Returns a pod as the stand-in for the unknown clients in the mesh.
+    pub(crate) fn in_mesh(source: CallSource) -> Self {
+        Self { source, name: MESH_CLIENTS.to_owned(), is_assumed: true }
+    }
+
     pub(crate) fn of_pod(pod: &Pod) -> Self {
         Self { source: CallSource::Pod(pod.key.clone()), name: describe_workload(pod), is_assumed: false }
     }
@@ -226,7 +269,7 @@ pub(crate) fn first_bytes_of(protocol: Protocol) -> Option<FirstBytes> {
 
 /// Gives each call the user ID of its client, if all containers of that client have the same one.
 pub(crate) fn add_user_ids(chart: &Chart<'_>, index: &Index, calls: &mut [ImpliedCall]) {
-    let calls = calls.iter_mut().filter(|call| call.check != "service");
+    let calls = calls.iter_mut().filter(|call| call.check != "service" && call.rule().is_none());
     for way in calls.flat_map(|call| &mut call.ways).filter(|way| way.call.uid.is_none()) {
         let CallSource::Pod(key) = &way.call.from else { continue };
         let Some(at) = index.known_pod(key).and_then(|pod| chart.find_workload(pod)) else { continue };
@@ -243,4 +286,12 @@ pub(crate) fn is_metrics_port(name: &str) -> bool {
     let parts =
         ["metric", "prom", "exporter", "health", "probe", "jmx", "pprof", "debug", "monitor", "telemetry", "stats"];
     parts.iter().any(|part| name.contains(part))
+}
+
+/// Returns whether a policy ends a call because of its client, or of the credentials of its request.
+pub(crate) fn is_denial(reason: Reason) -> bool {
+    matches!(
+        reason,
+        Reason::AuthorizationDenied | Reason::AmbientPolicyDenied | Reason::NetworkPolicyDenied | Reason::TokenRefused
+    )
 }

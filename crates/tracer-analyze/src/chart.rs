@@ -28,6 +28,8 @@ pub(crate) struct Chart<'o> {
     by_workload: HashMap<(Name, Workload), usize>,
     /// The namespaces of the manifests and of the mesh.
     namespaces: HashSet<String>,
+    /// The namespace and the name of each workload that a ScaledObject can scale up from no pods.
+    woken: HashSet<(&'o str, &'o str)>,
 }
 
 pub(crate) struct ChartWorkload<'o> {
@@ -88,7 +90,11 @@ impl<'o> Chart<'o> {
             .collect();
         let of_mesh = index.keys(Kind::Namespace).into_iter().map(|key| key.name.to_string());
         let namespaces = objects.iter().map(|own| own.namespace().to_owned()).chain(of_mesh).collect();
-        let mut chart = Self { objects, namespaces, workloads: Vec::new(), by_name, by_workload: HashMap::new() };
+        let of_keda = objects.iter().filter(|object| object.kind() == "ScaledObject");
+        let woken =
+            of_keda.map(|object| (object.namespace(), text(&object.value["spec"]["scaleTargetRef"]["name"]))).collect();
+        let mut chart =
+            Self { objects, namespaces, woken, workloads: Vec::new(), by_name, by_workload: HashMap::new() };
         // A Deployment describes its pods, even if the manifests also contain its ReplicaSets and pods.
         let mut order: Vec<usize> = (0..objects.len()).collect();
         order.sort_by_key(|at| objects[*at].value["metadata"]["ownerReferences"].is_array());
@@ -135,6 +141,15 @@ impl<'o> Chart<'o> {
     /// Returns the position of the pod's workload in `workloads`.
     pub(crate) fn find_workload(&self, pod: &Pod) -> Option<usize> {
         self.by_workload.get(&(pod.key.namespace.clone(), pod.workload.clone())).copied()
+    }
+
+    /// Returns whether the manifests have the pod's workload, and an autoscaler that starts its pods.
+    pub(crate) fn is_autoscaled(&self, Pod { key, workload, .. }: &Pod) -> bool {
+        let woken: &HashSet<(&str, &str)> = &self.woken;
+        woken.contains(&(&*key.namespace, &*workload.name))
+            && self
+                .find(&workload.kind, &key.namespace, &workload.name)
+                .is_some_and(|at| self.objects[at].value["spec"]["replicas"] == 0)
     }
 
     /// Returns whether `named` probably means the namespace `own`. Helm writes the namespace of a release into host names

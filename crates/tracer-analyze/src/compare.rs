@@ -1,16 +1,40 @@
 //! Compares two renders: the objects that differ, and the effect on each call that either of them implies.
+//!
+//! | module | job |
+//! |---|---|
+//! | `changes` | the objects that differ, and what they can reach |
+//! | `calls` | the effect on a derived call |
+//! | `services` | the effect on the unknown clients of a Service |
+//! | `gaps` | which gaps bear on the change |
 
-use crate::baseline::{Baseline, CallKey, SeenCall};
-use crate::chart::describe_object;
-use crate::input::is_understood;
-use crate::report::{Analysis, list_names};
-use std::collections::{BTreeMap, HashSet};
-use tracer_api::{AnalyzeAnswer, Coverage, DerivedCallImpact, Gap, ObjectImpact, RenderImpact, Severity, VERSION};
+mod calls;
+mod changes;
+mod gaps;
+mod services;
+
+pub(crate) use changes::{find_changes, list_deleted};
+
+use crate::NOW;
+use crate::baseline::{Baseline, CallKey};
+use crate::call::MESH_CLIENTS;
+use crate::chart::{Chart, describe_object, locate};
+use crate::merge::merge_findings;
+use crate::report::{Analysis, list_names, new_finding};
+use crate::subject::name_workload;
+use calls::{CallJudge, CallPair, JudgedCall, is_denied};
+use changes::{ChangeReach, ChangeRole, ObjectDifference};
+use services::{LostPort, ServiceJudge, describe_policies, name_policies};
+use std::collections::{BTreeSet, HashMap, HashSet};
+use tracer_api::{
+    AnalyzeAnswer, Coverage, DerivedCallImpact, Finding, Gap, ObjectImpact, RenderImpact, Severity, VERSION,
+};
 use tracer_istio::gap::GapKind;
-use tracer_istio::impact::{CallPrediction, Effect, ObjectAction, find_caveats};
-use tracer_istio::mesh::facts::{Kind, ObjectKey};
-use tracer_istio::verdict::Class;
-use tracer_objects::{SourceObject, can_change_proxies_or_network};
+use tracer_istio::impact::{AccessLoss, Effect, find_access_losses};
+use tracer_istio::mesh::facts::{Delta, Kind, PolicyDirection};
+use tracer_istio::mesh::index::Index;
+
+const UNDO: &str = "Undo this part of the change, or move the clients first.";
+const CHECK_TRAFFIC: &str = "check them against the real traffic with `impact -f`";
 
 /// The effect of a new render. The conclusion of `answer` counts only breaks as problems.
 #[derive(Debug)]
@@ -21,215 +45,248 @@ pub struct Comparison {
     pub effects: Vec<Effect>,
 }
 
-/// An object that is not the same in both renders.
-pub(crate) type ObjectDifference<'o> = (&'o SourceObject, ObjectAction);
-
-pub(crate) fn find_changes<'o>(base: &'o [SourceObject], new: &'o [SourceObject]) -> Vec<ObjectDifference<'o>> {
-    let [old, new] = [base, new].map(|objects| {
-        objects
-            .iter()
-            .map(|own| ((own.kind(), own.group(), own.namespace(), own.name()), own))
-            .collect::<BTreeMap<_, _>>()
-    });
-    let applied = new.iter().filter_map(|(key, object)| match old.get(key) {
-        None => Some((*object, ObjectAction::Created)),
-        Some(former) => (former.value != object.value).then_some((*object, ObjectAction::Configured)),
-    });
-    let deleted =
-        old.iter().filter(|(key, _)| !new.contains_key(*key)).map(|(_, object)| (*object, ObjectAction::Deleted));
-    applied.chain(deleted).collect()
+/// One analyzed render.
+pub(crate) struct AnalyzedRender<'o> {
+    pub(crate) chart: Chart<'o>,
+    pub(crate) index: Index,
+    pub(crate) seen: Baseline,
 }
 
-pub(crate) fn list_deleted<'o>(changes: &[ObjectDifference<'o>]) -> Vec<&'o SourceObject> {
-    changes.iter().filter(|(_, action)| *action == ObjectAction::Deleted).map(|(object, _)| *object).collect()
+/// A call that the change affects.
+struct AffectedCall {
+    effect: Effect,
+    line: DerivedCallImpact,
+    /// The object at the place of `line`.
+    object: String,
+    explanation: &'static str,
+    /// Whether the analysis of the new render has an error for it.
+    has_error: bool,
 }
 
-/// Returns whether a change of this object can take effect behind a gap, or on requests that the manifests do not show.
-fn decides_calls(object: &SourceObject) -> bool {
-    let group = object.group();
-    group.ends_with("istio.io")
-        || group.ends_with("networking.k8s.io")
-        || can_change_proxies_or_network(object)
-        || !is_understood(object)
-}
-
-/// `analysis` is that of the new render, and has only the findings that `base` lacks.
+/// `analysis` is that of the new render, and has only the findings that the base lacks.
 pub(crate) fn judge(
     changes: &[ObjectDifference<'_>],
-    (base, base_gaps): (&Baseline, &[Gap]),
-    new: &Baseline,
+    [mut base, mut new]: [AnalyzedRender<'_>; 2],
     analysis: Analysis,
 ) -> Comparison {
-    let AnalyzeAnswer { mut findings, assumptions, gaps, .. } = analysis.answer;
-    let objects: Vec<String> = changes.iter().map(|(object, _)| describe_object(object)).collect();
-    let described: HashSet<&String> = objects.iter().collect();
-    findings.retain(|own| {
-        own.check != "input" || described.contains(&own.object) || !base.findings.contains_key(&own.message)
+    let AnalyzeAnswer { mut findings, assumptions, .. } = analysis.answer;
+    let change: Vec<_> = changes
+        .iter()
+        .map(|change| ObjectImpact { object: describe_object(change.object), action: change.action.code().into() })
+        .collect();
+    let described: HashSet<&String> = change.iter().map(|change| &change.object).collect();
+    findings.retain(|finding| {
+        finding.check != "input"
+            || described.contains(&finding.object)
+            || !base.seen.findings.contains_key(&finding.message)
     });
-    let has_new_rules = changes.iter().any(|(object, _)| decides_calls(object));
-    let changed: HashSet<_> = changes.iter().map(|(own, _)| (own.kind(), own.namespace(), own.name())).collect();
-    let has_changed = |kind: Kind, key: &ObjectKey| changed.contains(&(kind.api_name(), &key.namespace, &key.name));
-    let current = new
-        .calls
-        .iter()
-        .filter_map(|(key, call)| compare_call(key, base.calls.get(key), call, has_new_rules, &has_changed));
-    let gone = base
-        .calls
-        .iter()
-        .filter(|(key, _)| !new.calls.contains_key(key))
-        .filter_map(|(key, call)| describe_gone(key, call));
-    let mut calls: Vec<(Effect, DerivedCallImpact)> = current.chain(gone).collect();
-    calls.sort_by_key(|(effect, _)| *effect);
-    let is_empty = new.calls.is_empty() && base.calls.is_empty() && findings.is_empty() && !changes.is_empty();
+    let indexes = [&base.index, &new.index];
+    let (reach, losses) = (ChangeReach::new(changes, indexes), find_access_losses(&base.index, &new.index, NOW));
+    let ports = ServiceJudge { indexes, charts: [&base.chart, &new.chart], reach: &reach }.find_lost_ports(&losses);
+    let pairs = pair_calls(&base.seen, &new.seen);
+    let judged = judge_calls(&pairs, [&mut base.index, &mut new.index], &reach, &losses);
+    let calls = list_affected(&judged, &ports, &reach, changes);
+    let is_empty = pairs.is_empty() && calls.is_empty() && findings.is_empty() && !changes.is_empty();
     let mut coverage = Coverage::new(is_empty.then(|| Gap::new(GapKind::NoEvidence, "the manifests imply no call")));
-    let names: HashSet<&str> = objects.iter().filter_map(|own| own.rsplit(' ').next()).collect();
-    let is_about_change = |gap: &Gap| gap.says.split([' ', ',', ':', ';']).any(|word| names.contains(word));
-    // The texts of these gaps name a file, which differs between the renders.
-    let is_of_input = |gap: &Gap| [GapKind::Duplicate, GapKind::Wrapped].iter().any(|kind| gap.code == kind.code());
-    let former: HashSet<&str> = base_gaps.iter().map(|gap| &*gap.says).collect();
-    for gap in gaps {
-        let is_new = !former.contains(&*gap.says) && !is_of_input(&gap) || gap.code == GapKind::UnreadChange.code();
-        let is_about_facts = gap.code == GapKind::Facts.code() && !changes.is_empty();
-        coverage.add_if(is_new || has_new_rules || is_about_facts || is_about_change(&gap), gap);
-    }
-    coverage.extend(
-        base_gaps.iter().filter(|gap| is_about_change(gap) || gap.code == GapKind::UnreadChange.code()).cloned(),
-    );
-    let unknown = calls.iter().filter(|(effect, _)| *effect == Effect::Unknown).map(|(_, own)| own.describe());
-    let hinted = findings
-        .iter()
-        .filter(|own| own.severity == Severity::Hint && own.calls.is_empty())
-        .map(|own| own.object.clone());
-    let unknown: Vec<String> = unknown.chain(hinted).collect();
-    if !unknown.is_empty() {
-        let says = format!("the effect on these cannot be predicted: {}", list_names(unknown.iter()));
-        coverage.add(
-            Gap::new(GapKind::OpenOutcome, says).with_remedy("check them against the real traffic with `impact -f`"),
-        );
-    }
+    gaps::add_gaps([&base.seen, &new.seen], &judged, &reach, &mut coverage);
+    coverage.extend(describe_unknown(&calls, &findings));
+    coverage.extend(describe_other_losses(&losses, &ports));
     for note in analysis.coverage.notes() {
         coverage.add_note(GapKind::Change, &note.says);
     }
-    let is_error = |severity: &Severity| *severity == Severity::Error;
-    let still_failing = new.calls.iter().filter(|(key, own)| {
-        !own.ways.is_empty()
-            && [own.severity, base.calls.get(key).and_then(|old| old.severity)]
-                .iter()
-                .all(|own| own.as_ref().is_some_and(is_error))
-    });
-    let still_found =
-        new.findings.iter().filter(|(message, own)| is_error(own) && base.findings.get(*message).is_some_and(is_error));
-    let has_problems =
-        findings.iter().any(|own| is_error(&own.severity)) || calls.iter().any(|(effect, _)| *effect == Effect::Breaks);
-    let describe =
-        |(object, (_, action)): (String, &ObjectDifference<'_>)| ObjectImpact { object, action: action.code().into() };
-    let (effects, calls) = calls.into_iter().unzip();
+    let findings = add_breaks(findings, &calls);
+    let has_problems = findings.iter().any(|finding| finding.severity == Severity::Error)
+        || calls.iter().any(|call| call.effect == Effect::Breaks);
+    let compared = pairs.len().max(calls.len());
+    let (effects, calls) = calls.into_iter().map(|call| (call.effect, call.line)).unzip();
     let answer = RenderImpact {
         version: VERSION.into(),
-        change: objects.iter().cloned().zip(changes).map(describe).collect(),
-        compared: new.calls.len() + base.calls.keys().filter(|key| !new.calls.contains_key(key)).count(),
+        change,
+        compared,
         calls,
         findings,
-        old_errors: still_failing.count() + still_found.count(),
+        old_errors: new.seen.count_common_errors(&base.seen),
         assumptions,
-        caveats: coverage.limitations().map(|own| own.says.clone()).collect(),
+        caveats: coverage.limitations().map(|limitation| limitation.says.clone()).collect(),
         gaps: coverage.gaps(),
         conclusion: coverage.conclude(has_problems).code(),
     };
     Comparison { answer, coverage, effects }
 }
 
-fn describe_call(
-    key: &CallKey,
-    call: &SeenCall,
-    effect: Effect,
-    verdicts: [Option<&CallPrediction>; 2],
-    why: &str,
-) -> (Effect, DerivedCallImpact) {
-    let (CallKey { from, to, port, path }, [before, after]) = (key.clone(), verdicts.map(|own| own.map(Into::into)));
-    let (check, place, why) = (call.check.clone(), call.place.clone(), (!why.is_empty()).then(|| why.to_owned()));
-    (
-        effect,
-        DerivedCallImpact {
-            effect: effect.code().into(),
-            from,
-            to,
-            port,
-            path,
-            check,
+fn pair_calls<'c>(base: &'c Baseline, new: &'c Baseline) -> Vec<CallPair<'c>> {
+    let anywhere = |key: &CallKey| CallKey { gateway: String::new(), ..key.clone() };
+    let added: HashSet<_> = new.calls.keys().filter(|key| !base.calls.contains_key(key)).map(anywhere).collect();
+    let all = new.calls.iter().chain(base.calls.iter().filter(|(key, _)| !new.calls.contains_key(key)));
+    let pair = |(key, call)| {
+        let (old, new) = (base.calls.get(key), new.calls.get(key));
+        CallPair { key, old, new, call, has_moved: new.is_none() && added.contains(&anywhere(key)) }
+    };
+    all.map(pair).collect()
+}
+
+/// Judges all calls. This removes the policies from both indexes.
+fn judge_calls<'c>(
+    pairs: &[CallPair<'c>],
+    [before, after]: [&mut Index; 2],
+    reach: &ChangeReach,
+    losses: &[AccessLoss],
+) -> Vec<(CallPair<'c>, JudgedCall)> {
+    let narrowing = &losses.iter().flat_map(|loss| loss.policies.iter().cloned()).collect();
+    let (mut judged, mut unguarded) = (Vec::new(), Vec::new());
+    for pair in pairs {
+        let judge = CallJudge { indexes: [before, after], reach, narrowing };
+        let call = (pair.key.from != MESH_CLIENTS).then(|| judge.judge(*pair));
+        let is_kept_out = |call: &JudgedCall| {
+            pair.call.has_unknown_clients
+                && call.effect == Effect::None
+                && call.verdicts[0].as_ref().is_some_and(is_denied)
+        };
+        match call.filter(|call| !is_kept_out(call)) {
+            Some(call) => judged.push((*pair, call)),
+            None => unguarded.push(*pair),
+        }
+    }
+    // A policy that keeps out a stand-in admits the real clients. Without the policies, the stand-in shows the rest of
+    // their way. `losses` has what the policies take from them.
+    for index in [&mut *before, &mut *after] {
+        for kind in [Kind::AuthorizationPolicy, Kind::RequestAuthentication, Kind::NetworkPolicy] {
+            index.keys(kind).into_iter().for_each(|key| index.apply(NOW, &Delta::Remove(kind, key)));
+        }
+    }
+    let judge = CallJudge { indexes: [before, after], reach, narrowing };
+    judged.extend(unguarded.into_iter().map(|pair| (pair, judge.judge(pair))));
+    judged
+}
+
+/// Returns the calls with an effect, the worst first. A lost port replaces the line of its stand-in.
+fn list_affected(
+    judged: &[(CallPair<'_>, JudgedCall)],
+    ports: &[LostPort],
+    reach: &ChangeReach,
+    changes: &[ObjectDifference<'_>],
+) -> Vec<AffectedCall> {
+    let of_stand_ins = judged.iter().filter(|(pair, _)| pair.key.from == MESH_CLIENTS && pair.key.path.is_none());
+    let of_stand_ins: HashMap<_, _> =
+        of_stand_ins.map(|(pair, call)| ((&*pair.key.to, pair.key.port), (pair.key, call))).collect();
+    let (mut calls, mut replaced) = (Vec::new(), HashSet::new());
+    for lost in ports {
+        let derived = of_stand_ins.get(&(&*lost.host, lost.port));
+        let of_change =
+            || changes.first().map(|change| (locate(change.object, "", None), describe_object(change.object)));
+        let Some((place, object)) = lost.place.clone().or_else(of_change) else { continue };
+        replaced.extend(derived.filter(|(_, call)| call.effect >= lost.effect).map(|(key, _)| *key));
+        let before = derived.filter(|_| lost.is_gone).and_then(|(_, call)| call.verdicts[0].as_ref());
+        let line = DerivedCallImpact {
+            effect: lost.effect.code().into(),
+            from: MESH_CLIENTS.to_owned(),
+            to: lost.host.to_string(),
+            port: lost.port,
+            path: None,
+            check: "service".into(),
             place,
-            before,
-            after,
-            why,
-            about: Vec::new(),
-        },
-    )
+            before: before.map(Into::into),
+            after: None,
+            why: Some(lost.why.clone()),
+            about: reach.find_objects(&ChangeRole::ALL, &lost.subjects),
+        };
+        calls.push(AffectedCall { effect: lost.effect, line, object, explanation: "", has_error: false });
+    }
+    for (pair, judged) in
+        judged.iter().filter(|(pair, call)| call.effect != Effect::None && !replaced.contains(pair.key))
+    {
+        let (CallKey { from, to, port, path, .. }, JudgedCall { effect, why, verdicts, subjects, .. }) =
+            (pair.key.clone(), judged);
+        let [before, after] = verdicts.each_ref().map(|verdict| verdict.as_ref().map(Into::into));
+        let (check, (place, object)) = (pair.call.check.clone(), pair.call.place.clone());
+        let (why, about) =
+            ((!why.is_empty()).then(|| (*why).to_owned()), reach.find_objects(&ChangeRole::ALL, subjects));
+        calls.push(AffectedCall {
+            effect: *effect,
+            line: DerivedCallImpact {
+                effect: effect.code().into(),
+                from,
+                to,
+                port,
+                path,
+                check,
+                place,
+                before,
+                after,
+                why,
+                about,
+            },
+            object,
+            explanation: verdicts[1].as_ref().map_or("", |after| after.verdict.text(false).explanation),
+            has_error: pair.new.is_some_and(|new| new.severity == Some(Severity::Error)),
+        });
+    }
+    calls.sort_by_cached_key(|call| (call.effect, call.line.describe()));
+    calls
 }
 
-/// Returns `None` if nothing changes for the call, or if it is new and works.
-fn compare_call(
-    key: &CallKey,
-    old: Option<&SeenCall>,
-    new: &SeenCall,
-    has_new_rules: bool,
-    has_changed: &dyn Fn(Kind, &ObjectKey) -> bool,
-) -> Option<(Effect, DerivedCallImpact)> {
-    let old_ways = old.map_or(&[][..], |own| &own.ways);
-    let pairs = new.ways.iter().filter_map(|way| {
-        let former = old_ways.iter().find(|own| (&own.route, own.wire) == (&way.route, way.wire))?;
-        let (before, after) = (&former.prediction, &way.prediction);
-        let is_same = before.verdict == after.verdict && !(has_new_rules && after.verdict.class == Class::Undetermined);
-        let effect = if is_same { Effect::None } else { Effect::between_meshes(before, after) };
-        let has_doubt = after.verdict.class != Class::Rejected
-            && (!find_caveats(has_changed, before, after).is_empty() || after.has_lost_port(before));
-        Some((if has_doubt { effect.min(Effect::Unknown) } else { effect }, [Some(before), Some(after)]))
-    });
-    let failing =
-        || new.ways.iter().min_by_key(|own| own.prediction.verdict.class != Class::Rejected).map(|own| &own.prediction);
-    let unpaired = || (Effect::None, [old_ways.first().map(|own| &own.prediction), failing()]);
-    let (simulated, verdicts) =
-        pairs.min_by_key(|(effect, _)| *effect).filter(|(own, _)| *own != Effect::None).unwrap_or_else(unpaired);
-    // A policy keeps out the stand-in for the clients of this Service, so its verdict says nothing about them.
-    let is_rejected = |own: Option<&CallPrediction>| own.is_some_and(|own| own.verdict.class == Class::Rejected);
-    let has_hidden_clients = new.check == "service" && verdicts.into_iter().all(is_rejected);
-    let has_new_service = || match key.to.split('.').collect::<Vec<_>>()[..] {
-        [name, namespace, "svc", ..] => {
-            has_changed(Kind::Service, &ObjectKey { namespace: namespace.into(), name: name.into() })
-        }
-        _ => false,
-    };
-    let was = old.and_then(|own| own.severity);
-    let (effect, why) = match (was, new.severity, simulated) {
-        (Some(Severity::Error), Some(Severity::Error), _) => return None,
-        (_, Some(Severity::Error), _) if new.ways.is_empty() => (Effect::Breaks, "the address leads to no pod"),
-        (_, Some(Severity::Error), _) => (Effect::Breaks, if old.is_none() { "the call is new" } else { "" }),
-        (Some(Severity::Error), None, _) => (Effect::Mends, ""),
-        (None, Some(_), _) | (_, _, Effect::Breaks) => {
-            (Effect::Unknown, "it can fail, but the manifests do not show that it is made like this")
-        }
-        (_, _, Effect::Unknown) if matches!(verdicts, [Some(before), Some(after)] if after.has_lost_port(before)) => {
-            (Effect::Unknown, "it reaches a port that no container declares")
-        }
-        (_, _, Effect::Unknown) => {
-            (Effect::Unknown, "the verdict depends on the request, or on something that is not simulated")
-        }
-        (None, None, Effect::None) if has_hidden_clients && (has_new_rules || has_new_service()) => {
-            (Effect::Unknown, "a policy admits only certain clients, which the manifests may not show")
-        }
-        (_, _, Effect::None) => return None,
-        (_, _, effect) => (effect, ""),
-    };
-    Some(describe_call(key, new, effect, verdicts, why))
+fn describe_unknown(calls: &[AffectedCall], findings: &[Finding]) -> Option<Gap> {
+    let lines = || calls.iter().filter(|call| call.effect == Effect::Unknown).map(|call| &call.line);
+    let hints = findings.iter().filter(|finding| finding.severity == Severity::Hint && finding.calls.is_empty());
+    let names: Vec<String> =
+        lines().map(DerivedCallImpact::describe).chain(hints.map(|hint| hint.object.clone())).collect();
+    let says = format!("the effect on these cannot be predicted: {}", list_names(names.iter()));
+    let about: BTreeSet<_> = lines().flat_map(|line| line.about.iter().cloned()).collect();
+    (!names.is_empty()).then(|| Gap::new(GapKind::OpenOutcome, says).with_remedy(CHECK_TRAFFIC).about(about))
 }
 
-/// Describes a port or a route that only the earlier render has. Its clients are outside the manifests.
-fn describe_gone(key: &CallKey, old: &SeenCall) -> Option<(Effect, DerivedCallImpact)> {
-    let why = match &*old.check {
-        "service" => "no pod in the mesh serves this port of the Service any more",
-        "route" => "no route has this host and path any more",
-        _ => return None,
+/// Returns a gap for the losses that no line of a Service shows.
+fn describe_other_losses(losses: &[AccessLoss], ports: &[LostPort]) -> Option<Gap> {
+    let shown: HashSet<_> = ports.iter().map(|lost| name_workload(&lost.server)).collect();
+    let is_client = |loss: &AccessLoss| loss.direction == PolicyDirection::Egress;
+    let others: Vec<_> = losses
+        .iter()
+        .filter(|loss| loss.workload.namespace != tracer_objects::derive::STAND_IN_NAMESPACE)
+        .filter(|loss| is_client(loss) || !shown.contains(&loss.workload))
+        .collect();
+    let describe = |loss: &&AccessLoss| {
+        format!("{} {} ({})", if is_client(loss) { "from" } else { "to" }, loss.workload, describe_policies(loss))
     };
-    let before = old.ways.first().map(|own| &own.prediction);
-    let before = before.filter(|_| old.severity.is_none())?;
-    Some(describe_call(key, old, Effect::Unknown, [Some(before), None], why))
+    let names: Vec<String> = others.iter().map(describe).collect();
+    let says =
+        format!("fewer calls are admitted {}, and the manifests may not show all calls", list_names(names.iter()));
+    let about: BTreeSet<_> = others.iter().flat_map(|loss| name_policies(loss)).collect();
+    (!others.is_empty()).then(|| Gap::new(GapKind::OpenOutcome, says).with_remedy(CHECK_TRAFFIC).about(about))
+}
+
+/// Gives each call that breaks an error. The new render alone may show only a hint, or nothing.
+fn add_breaks(mut findings: Vec<Finding>, calls: &[AffectedCall]) -> Vec<Finding> {
+    let mut by_call = HashMap::new();
+    for (at, finding) in findings.iter().enumerate() {
+        for call in &finding.calls {
+            let to = call.server.as_ref().unwrap_or(&call.host);
+            by_call.insert((call.from.clone(), to.clone(), call.port, call.path.clone()), at);
+        }
+    }
+    let mut added = Vec::new();
+    for AffectedCall { effect, line, object, explanation, has_error } in calls {
+        let breaks = *effect == Effect::Breaks;
+        if let Some(finding) = by_call
+            .get(&(line.from.clone(), line.to.clone(), line.port, line.path.clone()))
+            .map(|at| &mut findings[*at])
+        {
+            finding.severity = if breaks { Severity::Error } else { finding.severity };
+            if finding.about.is_empty() {
+                finding.about.clone_from(&line.about);
+            }
+        } else if breaks && !has_error {
+            let why = line.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+            let message = format!("The change breaks {}{why}.", line.describe());
+            let finding = Finding {
+                check: line.check.clone(),
+                reason: line.after.as_ref().and_then(|after| after.reason.clone()),
+                cause: line.after.as_ref().and_then(|after| after.cause.clone()),
+                explanation: (*explanation).to_owned(),
+                about: line.about.clone(),
+                ..new_finding(Severity::Error, "", (line.place.clone(), object.clone()), message, UNDO)
+            };
+            added.push((format!("{:?}", line.about), finding));
+        }
+    }
+    merge_findings(findings.into_iter().map(|finding| (String::new(), finding)).chain(added).collect())
 }

@@ -1,7 +1,7 @@
 //! Applies the manifests to the user's mesh or to an assumed one, and returns the facts after the rollout.
 
 use crate::NOW;
-use crate::call::{MESHED_CLIENT, PLAIN_CLIENT};
+use crate::call::{ASSUMED_GATEWAY, MESHED_CLIENT, PLAIN_CLIENT};
 use crate::chart::{describe_object, locate};
 use crate::input_gaps::InputGaps;
 use crate::report::{AnalysisReport, list_names, new_finding};
@@ -19,9 +19,6 @@ use tracer_objects::derive::{
     self, Assumptions, GatewayDeployment, Injector, STAND_IN_NAMESPACE, WorkloadManifest, has_mesh_label,
 };
 use tracer_objects::{ClusterEvent, FactsError, IstioInstallation, ObjectKind, SourceObject, lower};
-
-/// The start of the names of the pods that stand for the gateways which the manifests do not contain.
-pub(crate) const ASSUMED_GATEWAY: &str = "assumed-gateway";
 
 /// The creation time of new objects. In a conflict, Istio prefers the older objects of the mesh.
 const CREATED: &str = "2100-01-01T00:00:00Z";
@@ -98,6 +95,7 @@ pub(crate) fn deploy(
     }
     report.has_control_plane = index.has_control_plane();
     if !has_mesh {
+        report.doubts_strict = objects.iter().any(|object| object.group().ends_with("istio.io"));
         assume_mesh(index, replaced.iter().map(|(namespace, _)| namespace).collect(), istio, report);
         let gateways = assume_gateways(index, &workloads, report);
         workloads.extend(gateways);
@@ -244,7 +242,8 @@ fn merge_with_mesh(index: &Index, mut delta: Delta) -> Delta {
     delta
 }
 
-/// Adds Istio's default configuration, STRICT and injection, unless the manifests decide them.
+/// Adds Istio's default configuration, STRICT and injection, unless the manifests decide them. Manifests that
+/// install Istio are the mesh.
 fn assume_mesh(index: &mut Index, namespaces: BTreeSet<&Name>, istio: &IstioInstallation, report: &mut AnalysisReport) {
     let upsert = |index: &mut Index, fact| index.apply(NOW, &Delta::Upsert(Box::new(fact)));
     let mut assumed = Vec::new();
@@ -259,7 +258,10 @@ fn assume_mesh(index: &mut Index, namespaces: BTreeSet<&Name>, istio: &IstioInst
         assumed.push("Istio's default settings".to_owned());
     }
     let root = index.mesh_config(None).root_namespace.clone();
-    if index.peer_authentications(&root).iter().all(|policy| policy.selector.is_some()) {
+    let assumes_strict =
+        !report.has_control_plane && index.peer_authentications(&root).iter().all(|policy| policy.selector.is_some());
+    report.doubts_strict &= assumes_strict;
+    if assumes_strict {
         let metadata = json!({"name": "assumed-strict", "namespace": root.as_str()});
         let policy =
             ObjectKind::PeerAuthentication.decode(json!({"metadata": metadata, "spec": {"mtls": {"mode": "STRICT"}}}));
@@ -276,7 +278,10 @@ fn assume_mesh(index: &mut Index, namespaces: BTreeSet<&Name>, istio: &IstioInst
     let mut injected = Vec::new();
     for name in namespaces {
         let own = labels(index, name);
-        if own.is_none() || !has_choice {
+        if *name == root {
+            // Istio does not label its own namespace.
+            upsert(index, Fact::Namespace(Namespace { name: name.clone(), labels: own.unwrap_or_default() }));
+        } else if own.is_none() || !has_choice {
             let label = ("istio-injection".into(), "enabled".into());
             let labels = own.unwrap_or_default().iter().cloned().chain([label]).collect();
             upsert(index, Fact::Namespace(Namespace { name: name.clone(), labels }));
@@ -309,18 +314,32 @@ fn assume_gateways(index: &Index, workloads: &[Value], report: &mut AnalysisRepo
         manifests.map(derive).chain(index.gateway_pods().map(|pod| Pod::clone(pod))).filter(Pod::is_gateway).collect();
     let unserved =
         index.istio_gateways().filter(|gateway| !own.iter().any(|pod| gateway.selector.selects(&pod.labels)));
-    let selectors: BTreeSet<BTreeMap<&str, &str>> = unserved
-        .map(|gateway| gateway.selector.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect())
-        .collect();
+    let root = &index.mesh_config(None).root_namespace;
+    let secrets: HashSet<(&Name, &Name)> =
+        index.secrets().map(|secret| (&secret.key.namespace, &secret.key.name)).collect();
+    let mut selectors = BTreeMap::<BTreeMap<&str, &str>, Option<&Name>>::new();
+    for gateway in unserved {
+        // A gateway finds its certificates only in its own namespace.
+        let names = gateway.servers.iter().flat_map(|server| &server.tls).flat_map(|tls| &tls.credentials);
+        let home = [root, &gateway.key.namespace]
+            .into_iter()
+            .find(|home| names.clone().any(|name| secrets.contains(&(*home, name))));
+        // Istio's own chart puts the gateway with this label into the root namespace.
+        let is_usual = gateway.selector.get("istio").is_some_and(|value| value == "ingressgateway");
+        let known = selectors
+            .entry(gateway.selector.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect())
+            .or_default();
+        *known = known.iter().copied().chain(home.filter(|_| !is_usual)).min();
+    }
     if selectors.is_empty() || own.iter().any(|pod| pod.gateway_name().is_none()) {
         return Vec::new();
     }
-    let namespace = index.mesh_config(None).root_namespace.as_str();
     report.has_assumed_gateway = true;
-    report.assume(&format!(
-        "a gateway in namespace {namespace} has the labels that the Gateways select, and their ports"
-    ));
-    let write = |(at, mut labels): (usize, BTreeMap<&str, &str>)| {
+    let write = |(at, (mut labels, home)): (usize, (BTreeMap<&str, &str>, Option<&Name>))| {
+        let namespace = home.unwrap_or(root).as_str();
+        report.assume(&format!(
+            "a gateway in namespace {namespace} has the labels that the Gateways select, and their ports"
+        ));
         labels.insert("sidecar.istio.io/inject", "false");
         let metadata =
             json!({"name": format!("{ASSUMED_GATEWAY}-{}", at + 1), "namespace": namespace, "labels": labels});

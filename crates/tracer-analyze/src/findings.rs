@@ -47,18 +47,22 @@ pub(crate) fn simulate(chart: &Chart<'_>, index: &mut Index, mut calls: Vec<Impl
         }
     }
     let mut by_server = FailuresByServer::new();
-    let (mut positions, mut failed_ports, mut failed_addresses) = (HashMap::new(), HashSet::new(), HashSet::new());
+    let (mut positions, mut failed_ports, mut failed_addresses) = (HashMap::new(), HashSet::new(), HashMap::new());
     for call in find_distinct(index, &calls) {
         let failure = judge(index, call, report);
         let needs_finding = report.add_call(chart, index, call, failure.as_ref().map(|(severity, _)| *severity));
         let Some((severity, ways)) = failure.filter(|_| needs_finding) else { continue };
         let FailedWay { way, verdict, .. } = &ways[0];
         let port = (&way.client.name, &call.server, (&way.host, &way.path), way.call.to, verdict.reason);
-        if !failed_ports.insert((port, (call.check == "scrape").then_some(&call.place)))
-            || !failed_addresses.insert((way.call.to, verdict.reason)) && call.check == "service"
+        // Another finding about this address says as much as one about its unknown clients.
+        let known = failed_addresses.get(&(way.call.to, verdict.reason)).filter(|known| **known <= severity);
+        let has_own_place = call.check == "scrape" || call.rule().is_some();
+        if !failed_ports.insert((port, has_own_place.then_some(&call.place)))
+            || known.is_some() && call.check == "service"
         {
             continue;
         }
+        failed_addresses.insert((way.call.to, verdict.reason), known.copied().unwrap_or(severity));
         let groups = by_server.entry(&call.server).or_default();
         let key = (&call.server, &call.place, &call.message, severity, verdict.reason, verdict.cause());
         let position = *positions.entry(key).or_insert(groups.len());

@@ -2,12 +2,14 @@
 
 use crate::NOW;
 use crate::call::ImpliedCall;
-use crate::chart::{Chart, ChartWorkload, describe_object, is_monitor};
+use crate::chart::{Chart, ChartWorkload, describe_object, is_monitor, items};
 use crate::input_gaps::InputGaps;
 use crate::namespaces::KnownNamespaces;
-use crate::report::{AnalysisReport, list_names};
+use crate::report::AnalysisReport;
+use crate::subject::{Subject, name_object};
+use serde_json::Value;
 use std::collections::HashSet;
-use tracer_api::Gap;
+use tracer_api::{Gap, ObjectName};
 use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::net::Name;
@@ -56,33 +58,40 @@ pub(crate) fn report_foreign_files(files: &[ForeignFile], report: &mut AnalysisR
 pub(crate) fn report_unused_objects(objects: &[SourceObject], index: &Index, report: &mut AnalysisReport) {
     for (position, duplicate) in Duplicate::find_all(objects) {
         let bears = is_simulated(&objects[position]) || EVIDENCE_KINDS.contains(&objects[position].kind());
-        report.add_gap_if(bears, Gap::new(GapKind::Duplicate, duplicate.to_string()));
+        report.add_gap_if(
+            bears,
+            Gap::new(GapKind::Duplicate, duplicate.to_string()).about([name_object(&objects[position])]),
+        );
     }
     for object in objects {
         if let Some(wrapper) = object.to_wrapper() {
-            report.add_gap_if(true, Gap::new(GapKind::Wrapped, wrapper.to_string()));
+            let mut subjects = vec![Subject::Unseen(wrapper.namespace.clone()), Subject::Mesh];
+            add_references(&object.value["spec"], object.namespace(), &mut subjects);
+            report.add_gap_for(subjects, Gap::new(GapKind::Wrapped, wrapper.to_string()).about([name_object(object)]));
         } else if !is_simulated(object) && can_change_proxies_or_network(object) {
             let says = format!("the effect of {} is not simulated", describe_object(object));
-            report.add_gap_if(true, Gap::new(GapKind::Change, says));
+            report.add_gap_for(vec![Subject::Mesh], Gap::new(GapKind::Change, says).about([name_object(object)]));
         } else if derive::lacks_referenced_template(&object.value) {
             let says = format!(
                 "the pods of {} are not checked, because its workloadRef is not among the manifests",
                 describe_object(object)
             );
-            report.add_gap_if(true, Gap::new(GapKind::UnknownName, says).with_remedy("add that workload to the input"));
+            let gap = Gap::new(GapKind::UnknownName, says).with_remedy("add that workload to the input");
+            let subjects = vec![Subject::Unseen(Some(object_name(object.namespace()))), Subject::Mesh];
+            report.add_gap_for(subjects, gap.about([name_object(object)]));
         } else if !is_understood(object) {
             report.add_note("not analyzed, like the pods that an operator makes of them, are the kinds", object.kind());
         }
     }
-    let of_gateways: Vec<String> =
-        objects.iter().filter(|object| extends_gateway(object)).map(describe_object).collect();
-    if !of_gateways.is_empty() {
-        let says = format!(
-            "the listeners and routes that these objects add to a gateway are not simulated: {}",
-            list_names(of_gateways.iter())
-        );
-        report.add_gap_if(true, Gap::new(GapKind::Gateway, says));
-    }
+    let of_gateways = objects.iter().filter(|object| extends_gateway(object));
+    report.add_listed_gaps(
+        &Gap::new(GapKind::Gateway, "the listeners and routes that these objects add to a gateway are not simulated:"),
+        of_gateways
+            .map(|object| {
+                (describe_object(object), (vec![name_object(object)], vec![Subject::Unseen(None), Subject::Mesh]))
+            })
+            .collect(),
+    );
     for object in objects.iter().filter(|object| object.kind() == "Ingress" && !extends_gateway(object)) {
         report.add_note("only the backends are checked, not the routes, of", &describe_object(object));
     }
@@ -94,7 +103,22 @@ pub(crate) fn report_unused_objects(objects: &[SourceObject], index: &Index, rep
     });
     // A chart can have objects for the namespaces of other applications, such as that of Prometheus.
     for namespace in KnownNamespaces::new(index, declared).find_unknown(placed) {
-        report.add_gap_if(namespace.similar.is_some(), Gap::new(GapKind::UnknownName, namespace.to_string()));
+        let name = ObjectName { kind: "Namespace".into(), namespace: Name::default(), name: namespace.name.clone() };
+        report.add_gap_if(
+            namespace.similar.is_some(),
+            Gap::new(GapKind::UnknownName, namespace.to_string()).about([name]),
+        );
+    }
+}
+
+/// Adds the objects that a value names by `kind` and `name`, such as the source and the values of a HelmRelease.
+fn add_references(value: &Value, home: &str, subjects: &mut Vec<Subject>) {
+    if let (Some(kind), Some(name)) = (value["kind"].as_str(), value["name"].as_str()) {
+        let [kind, namespace, name] = [kind, value["namespace"].as_str().unwrap_or(home), name].map(object_name);
+        subjects.push(Subject::Object(ObjectName { kind, namespace, name }));
+    }
+    for inner in value.as_object().into_iter().flat_map(|fields| fields.values()).chain(items(value)) {
+        add_references(inner, home, subjects);
     }
 }
 
@@ -118,6 +142,7 @@ pub(crate) fn report_unused_facts(
     for gap in
         unread.chain(input_gaps.into_iter().flat_map(|own| own.select(|namespace| namespaces.contains(namespace))))
     {
-        report.add_gap_if(true, gap);
+        let subject = if gap.code == GapKind::Facts.code() { Subject::AnyChange } else { Subject::AnyRule };
+        report.add_gap_for(vec![subject], gap);
     }
 }

@@ -11,7 +11,7 @@
 //! | `analyzers` | the list of analyzers, one for each kind of evidence |
 //! | `findings` | simulates the calls, and plans their fixes |
 //! | `report`, `merge` | collect the findings, and join those with one cause |
-//! | `baseline`, `compare` | what a new render of the manifests changes |
+//! | `baseline`, `subject`, `compare` | what a new render of the manifests changes |
 
 mod address;
 mod analyzers;
@@ -29,6 +29,7 @@ mod merge;
 mod namespaces;
 mod report;
 mod settings;
+mod subject;
 
 pub use compare::Comparison;
 pub use deploy::MeshFacts;
@@ -36,12 +37,13 @@ pub use input_gaps::InputGaps;
 pub use namespaces::{KnownNamespaces, UnknownNamespace};
 pub use report::Analysis;
 
-use baseline::Baseline;
 use chart::Chart;
+use compare::AnalyzedRender;
 use evidence::Evidence;
 use report::AnalysisReport;
 use tracer_apps::Applications;
 use tracer_istio::gap::GapKind;
+use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Ktime;
 use tracer_objects::{FactsError, FactsLocation, IstioInstallation, SourceObject, SourceObjects};
 
@@ -93,12 +95,15 @@ pub fn compare(
 ) -> Result<Comparison, AnalysisError> {
     let changes = compare::find_changes(&base.objects, &new.objects);
     let mut before = AnalysisReport::for_comparison(None);
-    run_analyzers(base, &[], options, &mut before)?;
-    let base_gaps = before.gaps();
+    let old = run_analyzers(base, &[], options, &mut before)?;
     let mut after = AnalysisReport::for_comparison(Some(before.seen.take().unwrap_or_default()));
-    run_analyzers(new, &compare::list_deleted(&changes), options, &mut after)?;
-    let [old, current]: [Baseline; 2] = [after.base.take(), after.seen.take()].map(Option::unwrap_or_default);
-    Ok(compare::judge(&changes, (&old, &base_gaps), &current, after.into_analysis()))
+    let new = run_analyzers(new, &compare::list_deleted(&changes), options, &mut after)?;
+    let renders = [(old, after.base.take()), (new, after.seen.take())].map(|((chart, index), seen)| AnalyzedRender {
+        chart,
+        index,
+        seen: seen.unwrap_or_default(),
+    });
+    Ok(compare::judge(&changes, renders, after.into_analysis()))
 }
 
 /// Fails if an argument gave no object, or only a part of its objects.
@@ -110,12 +115,12 @@ pub fn require_whole_input(manifests: &SourceObjects) -> Result<(), AnalysisErro
 }
 
 /// `deleted` has the objects that leave the mesh when the manifests are applied.
-fn run_analyzers(
-    manifests: &SourceObjects,
+fn run_analyzers<'o>(
+    manifests: &'o SourceObjects,
     deleted: &[&SourceObject],
     options: &AnalysisOptions<'_>,
     report: &mut AnalysisReport,
-) -> Result<(), AnalysisError> {
+) -> Result<(Chart<'o>, Index), AnalysisError> {
     require_whole_input(manifests)?;
     input::report_foreign_files(&manifests.foreign, report);
     let (mut index, assumed) = deploy::deploy(&manifests.objects, deleted, options.mesh, options.istio, report)?;
@@ -129,5 +134,5 @@ fn run_analyzers(
     input::report_unused_facts(&chart, &index, (&left_out, options.mesh.map(|mesh| &mesh.input_gaps)), &calls, report);
     findings::simulate(&chart, &mut index, calls, report);
     report.describe_workloads(&chart, &index, &assumed);
-    Ok(())
+    Ok((chart, index))
 }

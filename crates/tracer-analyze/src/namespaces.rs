@@ -16,7 +16,7 @@ pub struct KnownNamespaces(BTreeSet<Name>);
 /// A namespace that only the objects of the manifests name.
 #[derive(Debug)]
 pub struct UnknownNamespace {
-    name: Name,
+    pub(crate) name: Name,
     /// The first object in it, as in `Service shop/web`.
     object: String,
     pub similar: Option<Name>,
@@ -58,7 +58,7 @@ impl KnownNamespaces {
     }
 }
 
-fn find_similar<'n>(name: &str, known: impl Iterator<Item = &'n Name>) -> Option<&'n Name> {
+pub(crate) fn find_similar<'n>(name: &str, known: impl Iterator<Item = &'n Name>) -> Option<&'n Name> {
     let allowed = if name.len() < 6 { 1 } else { 2 };
     let without_numbers = |name: &str| name.replace(|c: char| c.is_ascii_digit(), "");
     // Namespaces such as `pr-12` and `pr-13` are a series.

@@ -4,8 +4,9 @@ use crate::baseline::Baseline;
 use crate::call::ImpliedCall;
 use crate::chart::{Chart, describe_object, locate};
 use crate::merge::merge_findings;
+use crate::subject::{GapReach, Subject, identify_caveat};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
-use tracer_api::{AnalyzeAnswer, Coverage, Finding, Gap, ManifestPlace, Severity, VERSION};
+use tracer_api::{AnalyzeAnswer, Coverage, Finding, Gap, ManifestPlace, ObjectName, Severity, VERSION};
 use tracer_istio::assumed::hide_placeholders;
 use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::Enrolment;
@@ -39,8 +40,8 @@ pub(crate) struct AnalysisReport {
     /// For the start of each note, the names that complete it.
     lists: BTreeMap<&'static str, BTreeSet<String>>,
     coverage: Coverage,
-    /// The subjects of the gaps that each pod of a workload would repeat.
-    subjects: HashSet<String>,
+    /// The ids of the gaps.
+    ids: HashSet<String>,
     /// The namespaces whose injection the sentence about the assumed mesh covers.
     pub(crate) injected_namespaces: HashSet<String>,
     /// Whether the user's own mesh is among the facts.
@@ -48,6 +49,8 @@ pub(crate) struct AnalysisReport {
     /// Whether the manifests or the facts have istiod, and so probably its gateways too.
     pub(crate) has_control_plane: bool,
     pub(crate) has_assumed_gateway: bool,
+    /// Whether STRICT is assumed for manifests that are written for a mesh, and could have asked for it.
+    pub(crate) doubts_strict: bool,
 }
 
 /// Returns a finding without a call or a fix.
@@ -78,7 +81,7 @@ pub(crate) fn new_finding(
 
 impl AnalysisReport {
     pub(crate) fn new(shows_guesses: bool) -> Self {
-        let (findings, assumptions, lists, subjects, injected_namespaces) = Default::default();
+        let (findings, assumptions, lists, ids, injected_namespaces) = Default::default();
         // Manifests without a workload and a call are refused, so every answer has evidence.
         Self {
             findings,
@@ -90,11 +93,12 @@ impl AnalysisReport {
             assumptions,
             lists,
             coverage: Coverage::new(None),
-            subjects,
+            ids,
             injected_namespaces,
             has_mesh: false,
             has_control_plane: false,
             has_assumed_gateway: false,
+            doubts_strict: false,
         }
     }
 
@@ -132,7 +136,7 @@ impl AnalysisReport {
         self.calls += 1;
         let Some(seen) = &mut self.seen else { return severity.is_some() };
         seen.add_call(chart, index, call, severity);
-        self.base.as_ref().zip(severity).is_some_and(|(base, severity)| base.is_worse(call, severity))
+        self.base.as_ref().zip(severity).is_some_and(|(base, severity)| base.is_worse(index, call, severity))
     }
 
     /// Notes that a host in the configuration of a workload leads to a Service.
@@ -144,10 +148,6 @@ impl AnalysisReport {
 
     pub(crate) fn had_host(&self, workload: &str, host: &str) -> bool {
         self.base.as_ref().is_some_and(|base| base.hosts.contains(&(workload.to_owned(), host.to_owned())))
-    }
-
-    pub(crate) fn gaps(&self) -> Vec<Gap> {
-        self.coverage.gaps()
     }
 
     /// Adds an error about an object that was not read, or only in part.
@@ -186,15 +186,56 @@ impl AnalysisReport {
         self.lists.entry(sentence).or_default().insert(tracer_text::message(name).into_owned());
     }
 
-    /// Adds a gap if it can hide an error, and otherwise a note.
+    /// Adds a gap if it can hide an error, and otherwise a note. It bears on a change of its objects, or of any rule if it has none.
     pub(crate) fn add_gap_if(&mut self, bears: bool, gap: Gap) {
-        self.coverage.add_if(bears, Gap { says: hide_placeholders(&gap.says).into_owned(), ..gap });
+        if bears {
+            let subjects = Vec::from_iter(gap.about.is_empty().then_some(Subject::AnyRule));
+            self.add_gap_for(subjects, gap);
+        } else {
+            self.coverage.add_if(false, hide_addresses(gap));
+        }
     }
 
+    /// Adds a gap that bears on a change of its objects, and on one that reaches these subjects.
+    pub(crate) fn add_gap_for(&mut self, mut subjects: Vec<Subject>, gap: Gap) {
+        let gap = hide_addresses(gap);
+        let id = if gap.about.is_empty() { gap.says.clone() } else { format!("{} {:?}", gap.code, gap.about) };
+        subjects.extend(gap.about.iter().cloned().map(Subject::Object));
+        self.keep_gap(gap, GapReach { id, subjects });
+    }
+
+    /// Adds a caveat of the call that `add_call` gets next.
     pub(crate) fn add_caveat(&mut self, bears: bool, caveat: &Caveat) {
-        let bears = bears && caveat.can_hide_failure();
-        if !bears || caveat.shared_subject().is_none_or(|subject| self.subjects.insert(subject)) {
-            self.add_gap_if(bears, Gap::new(caveat.kind(), caveat.to_string()));
+        let gap = hide_addresses(Gap::of_caveat(caveat));
+        if !bears || !caveat.can_hide_failure() {
+            return self.coverage.add_if(false, gap);
+        }
+        let id = identify_caveat(caveat);
+        if let Some(seen) = &mut self.seen {
+            seen.gaps_of_call.push((caveat.kind(), id.clone()));
+        }
+        self.keep_gap(gap, GapReach { id, subjects: Vec::new() });
+    }
+
+    fn keep_gap(&mut self, gap: Gap, reach: GapReach) {
+        if self.ids.insert(reach.id.clone()) {
+            if let Some(seen) = &mut self.seen {
+                seen.gaps.push((gap.clone(), reach));
+            }
+            self.coverage.add(gap);
+        }
+    }
+
+    /// Adds one gap that lists the texts of several. A comparison keeps them apart, because a change reaches only some.
+    pub(crate) fn add_listed_gaps(&mut self, start: &Gap, items: BTreeMap<String, (Vec<ObjectName>, Vec<Subject>)>) {
+        let describe = |rest: &str| Gap { says: format!("{} {rest}", start.says), ..start.clone() };
+        if self.seen.is_some() {
+            for (text, (about, subjects)) in items {
+                self.add_gap_for(subjects, describe(&text).about(about));
+            }
+        } else if !items.is_empty() {
+            let about = items.values().take(MAX_LISTED).filter_map(|(about, _)| about.first().cloned());
+            self.add_gap_if(true, describe(&list_names(items.keys())).about(about));
         }
     }
 
@@ -256,6 +297,10 @@ impl AnalysisReport {
         };
         Analysis { answer, coverage }
     }
+}
+
+fn hide_addresses(gap: Gap) -> Gap {
+    Gap { says: hide_placeholders(&gap.says).into_owned(), ..gap }
 }
 
 /// Returns `a, b, c and 2 more`.

@@ -1,6 +1,11 @@
 //! The ways into the mesh: the gateways that serve a host, and a call for each of their routes.
 
+mod destinations;
+mod in_mesh;
 mod sample;
+
+pub use destinations::{DestinationCheck, DestinationFault};
+pub use in_mesh::{MeshRouteCall, MeshRouteCalls, find_mesh_route_calls};
 
 use crate::mesh::facts::{Kind, ObjectKey, Pod, RouteDestination, ServerTlsMode};
 use crate::mesh::gateway::ObjectField;
@@ -17,6 +22,7 @@ use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::request::RequestHead;
 use crate::net::{Endpoint, Ktime, Name, OUTSIDE_CLIENT};
 use crate::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
+use destinations::list_used;
 use sample::{RequestSample, build_request};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -67,6 +73,8 @@ pub struct RouteCall {
     pub wider: Option<(Call, String)>,
     /// The hosts of the route's destinations.
     pub backends: Vec<Name>,
+    /// The destinations that get calls, with their full host names.
+    pub destinations: Vec<RouteDestination>,
 }
 
 /// Returns the gateways that come closest to serving a normalized host on a port. The result is empty if no object of
@@ -155,6 +163,11 @@ pub fn find_foreign_entries(index: &Index, host: &str) -> Vec<(ObjectField, Opti
     let mut found: Vec<_> = ingresses.chain(gateways).collect();
     found.sort_by(|(one, _), (other, _)| (one.kind, &one.key).cmp(&(other.kind, &other.key)));
     found
+}
+
+/// Returns the Secrets that the gateways need, each with its Gateway.
+pub fn find_certificates(index: &Index, as_of: Ktime) -> Vec<(ObjectField, ObjectKey)> {
+    crate::mesh::gateway::certificate::list_certificates(index, as_of)
 }
 
 /// Returns the address at which a port of a gateway is called.
@@ -287,13 +300,16 @@ impl<'a> ServerDoor<'a> {
                     expressions,
                     wider,
                     backends: list_backends(&route.route),
+                    destinations: list_used(self.scope.index, routes, &route.route),
                     ..build(head)
                 });
             }
         } else if !routes.tcp.is_empty() || !routes.tls.is_empty() {
             let backends = list_backends(routes.tcp.iter().chain(&routes.tls).flat_map(|route| &route.route));
             let field = ObjectField::new(kind, key, "");
-            calls.push(RouteCall { backends, ..self.build_call(host, RequestHead::default(), field) });
+            let rules = routes.tcp.iter().chain(&routes.tls);
+            let destinations = rules.flat_map(|rule| list_used(self.scope.index, routes, &rule.route)).collect();
+            calls.push(RouteCall { backends, destinations, ..self.build_call(host, RequestHead::default(), field) });
         }
     }
 
@@ -333,6 +349,7 @@ impl<'a> ServerDoor<'a> {
             expressions: Vec::new(),
             wider: None,
             backends: Vec::new(),
+            destinations: Vec::new(),
         }
     }
 }

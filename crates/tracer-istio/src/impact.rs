@@ -10,7 +10,9 @@
 //! 7. The module `istiod` finds the proxies that lose their control plane.
 //! 8. The module `routes` judges the routes of gateways by derived calls.
 //! 9. The module `migration` reviews the move of a namespace to ambient mode.
+//! 10. The module `access` compares policies for the clients that no call shows.
 
+mod access;
 mod change;
 mod connection;
 mod istiod;
@@ -23,6 +25,7 @@ mod routes;
 mod strict;
 mod tracked;
 
+pub use access::{AccessLoss, find_access_losses};
 pub use change::{ChangedObject, InvalidChange, ObjectAction, is_unsimulated};
 pub use connection::{
     DistinctConnection, Peer, SentBytes, SentKind, UnresolvedPeer, WorkloadPods, restore_ended_pods, restore_replicas,
@@ -257,6 +260,21 @@ impl CallPrediction {
     /// Returns the namespaces of the pods and Services that the connection may reach.
     pub fn namespaces(&self) -> &[Name] {
         &self.reach.namespaces
+    }
+
+    /// Returns the hosts of the Services that choose the endpoint.
+    pub fn hosts(&self) -> &[Name] {
+        &self.reach.hosts
+    }
+
+    /// Returns the namespace and the name of each workload that the call may reach.
+    pub fn workloads(&self) -> &[ObjectKey] {
+        &self.reach.workloads
+    }
+
+    /// Returns the caveats by which the call may be rejected, and the findings about it.
+    pub fn caveats(&self) -> &[Caveat] {
+        &self.caveats
     }
 
     /// Returns whether the call reaches a port that no container declares, and that `before` did not reach.

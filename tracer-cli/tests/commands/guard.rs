@@ -1,6 +1,5 @@
 //! Tests `analyze`, `impact` and `explain` as guards: each rule with an input that must pass, and one that must fail.
 
-mod changes;
 mod names;
 mod review;
 mod routes;

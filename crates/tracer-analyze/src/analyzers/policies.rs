@@ -6,7 +6,7 @@ use crate::report::{AnalysisReport, new_finding};
 use std::collections::HashSet;
 use tracer_api::{Finding, Gap, Severity};
 use tracer_istio::gap::GapKind;
-use tracer_istio::mesh::facts::Attribute;
+use tracer_istio::mesh::facts::{Attribute, Pod};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::mesh::network_policy::{describe_closed_dns_cache, find_cut_lifelines, is_cut_off_from_dns_cache};
 use tracer_istio::verdict::Reason;
@@ -26,7 +26,12 @@ pub(super) fn report_cut_lifelines(
         // A pod that calls nothing works without DNS.
         let needs_dns = workload.pods.iter().any(|pod| resolving.contains(&CallSource::Pod(pod.key.clone())));
         if is_cut_off_from_dns_cache(index, &workload.pods[0]) {
-            report.add_gap_if(needs_dns, Gap::new(GapKind::Lifeline, describe_closed_dns_cache(&workload.name)));
+            let gap = Gap::new(GapKind::Lifeline, describe_closed_dns_cache(&workload.name));
+            if needs_dns {
+                report.add_gap_for(Vec::new(), gap);
+            } else {
+                report.add_gap_if(false, gap);
+            }
         }
         for cut in find_cut_lifelines(index, &workload.pods[0]) {
             let (severity, remedy) = if cut.is_of_istiod() {
@@ -52,24 +57,41 @@ pub(super) fn report_cut_lifelines(
     }
 }
 
-/// Returns whether an AuthorizationPolicy for this namespace looks at an address, or at the details of a request.
-pub(crate) fn has_open_rules(index: &Index, namespace: &str) -> bool {
-    let policies = [namespace, &index.mesh_config(None).root_namespace].map(|own| index.authorization_policies(own));
-    let rules = policies.into_iter().flatten().flat_map(|policy| &policy.rules);
-    let mut conditions = rules.flat_map(|rule| rule.from.iter().chain(&rule.to).flatten().chain(&rule.when));
-    conditions.any(|condition| {
-        matches!(
-            condition.attribute,
-            Attribute::SourceIp
-                | Attribute::RemoteIp
-                | Attribute::DestinationIp
-                | Attribute::Path
-                | Attribute::Method
-                | Attribute::RequestHeader(_)
-                | Attribute::RequestPrincipal
-                | Attribute::RequestAudiences
-                | Attribute::RequestPresenter
-                | Attribute::RequestClaim(_)
-        )
+/// Returns what the AuthorizationPolicies for a namespace look at. With a pod, those for other pods are left out.
+fn list_attributes<'i>(index: &'i Index, namespace: &str, pod: Option<&'i Pod>) -> impl Iterator<Item = &'i Attribute> {
+    let policies = [namespace, &index.mesh_config(None).root_namespace].map(|name| index.authorization_policies(name));
+    let policies = policies.into_iter().flatten().filter(move |policy| {
+        !policy.targets.is_empty()
+            || policy.selector.as_ref().zip(pod).is_none_or(|(selector, pod)| selector.selects(&pod.labels))
+    });
+    let rules = policies.flat_map(|policy| &policy.rules);
+    rules
+        .flat_map(|rule| rule.from.iter().chain(&rule.to).flatten().chain(&rule.when))
+        .map(|condition| &condition.attribute)
+}
+
+fn is_address(attribute: &Attribute) -> bool {
+    matches!(attribute, Attribute::SourceIp | Attribute::RemoteIp | Attribute::DestinationIp)
+}
+
+/// Returns whether a policy for this namespace looks at an address. Those of derived pods are placeholders.
+pub(crate) fn has_address_rules(index: &Index, namespace: &str) -> bool {
+    list_attributes(index, namespace, None).any(is_address)
+}
+
+/// Returns whether a policy for this pod looks at an address, or at the details of a request.
+pub(crate) fn has_open_rules(index: &Index, pod: &Pod) -> bool {
+    list_attributes(index, &pod.key.namespace, Some(pod)).any(|attribute| {
+        is_address(attribute)
+            || matches!(
+                attribute,
+                Attribute::Path
+                    | Attribute::Method
+                    | Attribute::RequestHeader(_)
+                    | Attribute::RequestPrincipal
+                    | Attribute::RequestAudiences
+                    | Attribute::RequestPresenter
+                    | Attribute::RequestClaim(_)
+            )
     })
 }

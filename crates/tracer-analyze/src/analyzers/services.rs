@@ -1,15 +1,22 @@
 //! Finds the calls that every Service invites: from a client in the mesh, by the Service's name.
 
 use crate::NOW;
-use crate::call::{Certainty, Client, Dialled, ImpliedCall, is_metrics_port};
-use crate::chart::{Chart, Place, describe_object, describe_workload, pod_ip};
+use crate::call::{
+    Certainty, Client, Dialled, ImpliedCall, MESHED_CLIENT, assumed_client, first_bytes_of, is_metrics_port,
+};
+use crate::chart::{Chart, Place, describe_object, describe_workload, items, pod_ip, text};
 use crate::evidence::Evidence;
 use crate::report::{AnalysisReport, new_finding};
+use std::collections::HashMap;
 use tracer_api::Severity;
 use tracer_apps::FirstBytes;
+use tracer_istio::assumed::OUTSIDE_ADDRESS;
 use tracer_istio::mesh::facts::{Enrolment, ObjectKey, Transport};
+use tracer_istio::mesh::index::Index;
+use tracer_istio::mesh::proxy_scope::ProxyScope;
 use tracer_istio::mesh::registry::RegistryService;
 use tracer_istio::net::Endpoint;
+use tracer_istio::walk::outcome::CallSource;
 
 pub(super) const NAME_THE_PORT: &str = "Give the container's port this name, or change the Service's targetPort.";
 
@@ -68,7 +75,13 @@ pub(super) fn find_calls(evidence: &Evidence<'_>, report: &mut AnalysisReport) -
             if !is_meshed || is_metrics_port(&port.name) {
                 continue;
             }
-            let client = Client { name: "a client in the mesh".to_owned(), is_assumed: true, ..Client::of_pod(client) };
+            // A server need not import its own Service.
+            let is_visible = ProxyScope::new(index, client, NOW).can_see(service) || service.export_to.is_some();
+            let client = Client::in_mesh(CallSource::Pod(if is_visible {
+                client.key.clone()
+            } else {
+                assumed_client(MESHED_CLIENT)
+            }));
             // The client is an endpoint too. Its call to itself would hide a policy that closes the tunnel of ambient mode.
             let dialled = match *server.enrolment {
                 Enrolment::Ambient(_) => Dialled::pod_ip(server, target),
@@ -84,6 +97,49 @@ pub(super) fn find_calls(evidence: &Evidence<'_>, report: &mut AnalysisReport) -
                 )
                 .about(format!("port {target}")),
             );
+        }
+    }
+    if report.seen.is_some() {
+        calls.extend(find_entry_calls(chart, index));
+    }
+    calls
+}
+
+/// Returns a call to each host of a ServiceEntry. It shows whether a change closes this way out of the mesh.
+fn find_entry_calls(chart: &Chart<'_>, index: &Index) -> Vec<ImpliedCall> {
+    let mut calls = Vec::new();
+    let sidecars = chart
+        .workloads
+        .iter()
+        .map(|workload| &workload.pods[0])
+        .filter(|pod| matches!(*pod.enrolment, Enrolment::Sidecar(_)));
+    let by_namespace: HashMap<_, _> = sidecars.rev().map(|pod| (&pod.key.namespace, pod)).collect();
+    for (at, object) in chart.objects.iter().enumerate().filter(|(_, object)| object.kind() == "ServiceEntry") {
+        let entries = items(&object.value["spec"]["hosts"]).flat_map(|host| index.services_named(text(host)));
+        for entry in entries.filter(|entry| {
+            entry.mesh_external && (&*entry.key.namespace, &*entry.key.name) == (object.namespace(), object.name())
+        }) {
+            let mut clients = by_namespace
+                .get(&entry.key.namespace)
+                .copied()
+                .into_iter()
+                .chain(index.known_pod(&assumed_client(MESHED_CLIENT)));
+            let Some(client) = clients.find(|pod| ProxyScope::new(index, pod, NOW).can_see(entry)) else { continue };
+            let ip = entry.addresses.first().map_or(OUTSIDE_ADDRESS, ipnet::IpNet::addr);
+            for port in entry.ports.iter().filter(|port| !port.is_datagram()) {
+                let dialled = Dialled {
+                    host: Some(entry.hostname.replacen('*', "any-host", 1)),
+                    to: Endpoint::new(ip, port.number),
+                };
+                let wire = first_bytes_of(port.protocol).unwrap_or(FirstBytes::Tcp);
+                calls.push(ImpliedCall::new(
+                    ("egress", Certainty::Likely),
+                    Place::new(at, "/spec/hosts"),
+                    format!("Clients will call the hosts of {}.", describe_object(object)),
+                    entry.hostname.to_string(),
+                    Client::in_mesh(CallSource::Pod(client.key.clone())).dial(&dialled, &[wire], ""),
+                ));
+            }
         }
     }
     calls

@@ -1,14 +1,15 @@
 //! Decides whether a call fails, and whether that is an error, a hint or a guess.
 
 use crate::NOW;
-use crate::analyzers::{has_open_rules, routes};
+use crate::analyzers::{has_address_rules, routes};
 use crate::call::{CallDetail, CallWay, Certainty, ImpliedCall, MESHED_CLIENT, assumed_client};
 use crate::report::AnalysisReport;
 use tracer_api::{Gap, Severity};
 use tracer_apps::FirstBytes;
 use tracer_istio::explain::{Explanation, explain};
 use tracer_istio::gap::GapKind;
-use tracer_istio::mesh::index::{Attribution, Index};
+use tracer_istio::mesh::facts::MtlsMode;
+use tracer_istio::mesh::index::{AddressOwner, Attribution, Index};
 use tracer_istio::predict::predict;
 use tracer_istio::verdict::{Cause, Class, Reason, ReasonTrait, Verdict};
 use tracer_istio::walk::outcome::{Call, CallSource, Caveat, Circumstances, ClientBytes};
@@ -32,22 +33,33 @@ pub(super) fn judge<'c>(
     for way in &call.ways {
         let Ok(explanation) = explain(index, &way.call, NOW) else {
             let says = format!("the calls of {} are not checked, because it has no pod", way.client.name);
-            report.add_gap_if(call.is_sure(), Gap::new(GapKind::Facts, says));
+            report.add_caveat(call.is_sure(), &Caveat::Missing(says));
             is_sure = false;
             continue;
         };
         for caveat in explanation.caveats.iter().filter(|caveat| !matches!(caveat, Caveat::CutLifeline(_))) {
             report.add_caveat(is_gap(caveat, call, way, &explanation.verdict), caveat);
         }
-        if call.check == routes::CHECK {
+        if let Some(rule) = call.rule() {
             let outcomes = walk(index, &way.call, NOW);
-            if outcomes.iter().all(routes::is_intended) {
+            if outcomes.iter().all(|outcome| routes::is_intended(rule, outcome)) {
+                is_sure = false;
                 continue;
             }
-            is_sure &= outcomes.iter().any(|outcome| routes::is_sure_failure(index, outcome, report));
+            is_sure &= outcomes.iter().any(|outcome| routes::is_sure_failure(index, rule, outcome, report));
+        } else if only_invented_request_fails(index, way, &explanation.verdict) {
+            if !way.client.is_assumed {
+                report.add_note(
+                    "policies or routes admit only some requests, and the manifests do not show those to",
+                    &way.host,
+                );
+            }
+            is_sure = false;
+            continue;
         } else {
             is_sure &= is_sure_failure(index, way, &explanation, report.has_mesh);
         }
+        is_sure &= !(report.doubts_strict && needs_assumed_strict(index, &explanation));
         let Explanation { verdict, steps, .. } = explanation;
         // In ambient mode, a policy that admits no client to the port of the tunnel keeps out the whole mesh.
         let lacks_tunnel = || {
@@ -68,13 +80,35 @@ pub(super) fn judge<'c>(
     };
     if let Some(FailedWay { way, .. }) = failed.iter().find(has_failing_route).filter(|_| call.is_sure() && !is_sure) {
         let says = format!("a route may reject the requests of {} to {}", way.client.name, way.host);
-        report.add_gap_if(
-            true,
+        report.add_gap_for(
+            Vec::new(),
             Gap::new(GapKind::OpenOutcome, says).with_remedy("correct the route, or add its backend to the input"),
         );
     }
     failed.sort_by_key(|way| way.verdict.class != Class::Rejected);
     (!failed.is_empty()).then(|| (if is_sure { Severity::Error } else { weigh_doubtful(call, &failed) }, failed))
+}
+
+/// Returns whether a policy or a route refuses the request `/`, which stands for an unknown one, but takes others.
+fn only_invented_request_fails(index: &Index, way: &CallWay, verdict: &Verdict) -> bool {
+    matches!(verdict.reason, Some(Reason::AuthorizationDenied | Reason::NoRoute | Reason::TokenRefused))
+        && way.call.request.as_ref().is_some_and(|head| head.path == "/")
+        && predict(index, &way.with_any_request(), NOW).class != Class::Rejected
+}
+
+/// Returns whether the call fails because of a STRICT that no policy of its server's namespace asks for.
+fn needs_assumed_strict(index: &Index, Explanation { verdict, outcomes, .. }: &Explanation) -> bool {
+    let hops =
+        outcomes.iter().filter_map(|outcome| outcome.gateways.last().map_or(&outcome.hop, |(_, hop)| hop).as_ref());
+    let namespaces = hops.flat_map(|hop| &hop.to).filter_map(|(to, _)| match index.address_owner(to.ip, NOW) {
+        AddressOwner::Pod(pod) => Some(&pod.key.namespace),
+        AddressOwner::Service(service) => Some(&service.key.namespace),
+        _ => None,
+    });
+    let mut policies = namespaces.flat_map(|namespace| index.peer_authentications(namespace));
+    matches!(verdict.reason, Some(Reason::PlaintextToStrict | Reason::TlsWithoutMeshCertificate))
+        && matches!(verdict.cause(), Some(Cause::SourceNotInMesh | Cause::AppTls))
+        && !policies.any(|policy| policy.mode == MtlsMode::Strict)
 }
 
 /// Returns the severity for a call that is not surely made, or that does not fail in every way.
@@ -129,21 +163,23 @@ fn is_sure_failure(
     has_mesh: bool,
 ) -> bool {
     let depends_on_request = matches!(way.call.sends, ClientBytes::Http { .. }) && !way.has_known_request;
-    let fails_for_any_request = || {
-        let circumstances = Circumstances { any_request: true, ..way.call.circumstances };
-        predict(index, &Call { request: None, circumstances, ..way.call.clone() }, NOW).class == Class::Rejected
-    };
+    let fails_for_any_request = || predict(index, &way.with_any_request(), NOW).class == Class::Rejected;
     let is_sure = |reason: Reason, cause: Option<Cause>| match reason {
         Reason::AnsweredByRoute if cause == Some(Cause::FaultInjected) && depends_on_request => fails_for_any_request(),
         Reason::NoRoute | Reason::AnsweredByRoute | Reason::TokenRefused => !depends_on_request,
         Reason::AuthorizationDenied => {
+            let circumstances = Circumstances { any_request: true, ..way.call.circumstances };
+            let any = Call { request: None, circumstances, ..way.call.clone() };
             let namespace = match &to.identity {
                 Attribution::Pod(pod) => Some(&pod.pod.namespace),
                 _ => to.service.as_ref().map(|service| &service.namespace),
             };
-            let has_rules = || namespace.is_none_or(|namespace| has_open_rules(index, namespace));
-            !way.client.is_assumed && !has_rules()
+            !way.client.is_assumed
+                && namespace.is_some_and(|name| !has_address_rules(index, name))
+                && predict(index, &any, NOW).class == Class::Rejected
         }
+        // kube-proxy refuses the calls to a Service without pods.
+        Reason::Refused if index.address_owner(way.call.to.ip, NOW).kubernetes_service().is_some() => false,
         Reason::AmbientPolicyDenied => way.call.from != CallSource::Pod(assumed_client(MESHED_CLIENT)),
         // The pods may come from an operator, and without the facts of the mesh, a backend may come from other manifests.
         Reason::NoHealthyUpstream => {

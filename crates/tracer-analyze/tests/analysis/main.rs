@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "in a test an unwrap is an assertion with a line number")]
 
 mod applications;
+mod changes;
 mod configuration;
 mod manifests;
 mod nginx;

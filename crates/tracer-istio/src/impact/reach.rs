@@ -19,7 +19,7 @@ pub(super) struct Reach {
     /// The hosts of the Services and ServiceEntries that choose the endpoint.
     pub(super) hosts: SmallVec<[Name; 1]>,
     /// The namespace and name of each workload.
-    workloads: SmallVec<[ObjectKey; 1]>,
+    pub(super) workloads: SmallVec<[ObjectKey; 1]>,
     /// Whether an endpoint is neither a pod nor a node.
     is_outside: bool,
     /// A workload and a listener that the call reaches, although no container declares it.

@@ -180,6 +180,12 @@ pub(crate) fn hosts_overlap(a: &str, b: &str) -> bool {
     is_subset_of(a, b) || is_subset_of(b, a)
 }
 
+/// Returns a host, and the wildcards of whole labels that match it.
+pub fn list_patterns(host: &Name) -> impl Iterator<Item = Name> {
+    let wildcards = host.match_indices('.').map(|(at, _)| format!("*{}", &host[at..]).into());
+    [host.clone(), "*".into()].into_iter().chain(wildcards)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -69,6 +69,8 @@ pub struct DerivedPod {
     pub unread: Option<UnreadObject>,
     /// How the pod takes part in the mesh, and why: `a sidecar, because namespace shop has istio-injection=enabled`.
     pub enrolment: String,
+    /// Why the injector leaves the pod as it is, if it does.
+    pub refusal: Option<String>,
     /// The settings of the injector that the facts leave open, as sentences.
     pub assumed: Vec<&'static str>,
 }
@@ -143,6 +145,7 @@ impl Injector {
         let namespace = self.describe_namespace(&manifest.key.namespace, namespace);
         let choice = (!draft.annotations.contains_key(STATUS)).then(|| self.choose_revision(&mut draft, &namespace));
         let is_router = |container: &Container| matches!(container.proxy_role(), Some("router" | "waypoint"));
+        let refusal = choice.as_ref().and_then(|choice| choice.as_ref().err().cloned());
         let enrolment = match choice {
             Some(Err(_)) if draft.pod.spec.containers.iter().any(is_router) => "the proxy of a gateway".to_owned(),
             None => "the proxy that its manifest contains".to_owned(),
@@ -169,7 +172,7 @@ impl Injector {
         }
         Arc::make_mut(&mut pod.template).subdomain = Some(manifest.subdomain.clone());
         (pod.ready, pod.workload) = (true, manifest.workload());
-        DerivedPod { pod, unread, enrolment, assumed }
+        DerivedPod { pod, unread, enrolment, refusal, assumed }
     }
 
     fn describe_namespace(&self, name: &Name, known: Option<&Labels>) -> NamespaceLabels {

@@ -1,0 +1,160 @@
+//! What a change takes from the clients that the manifests do not show: a Service's pods or ports, or their access.
+
+use super::changes::ChangeReach;
+use crate::NOW;
+use crate::call::is_metrics_port;
+use crate::chart::{Chart, Place, describe_workload};
+use crate::report::list_names;
+use crate::subject::{Subject, name_workload};
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use tracer_api::{ManifestPlace, ObjectName};
+use tracer_istio::impact::{AccessLoss, Effect};
+use tracer_istio::mesh::facts::{Enrolment, Kind, ObjectKey, Pod, PolicyDirection, Transport};
+use tracer_istio::mesh::index::Index;
+use tracer_istio::mesh::registry::{RegistryPort, RegistryService};
+use tracer_istio::net::Name;
+
+/// A port of a Service that has worked, and whose calls fail or may fail after the change.
+pub(super) struct LostPort {
+    pub(super) host: Name,
+    pub(super) port: u16,
+    pub(super) effect: Effect,
+    pub(super) why: String,
+    pub(super) is_gone: bool,
+    pub(super) server: Arc<Pod>,
+    /// The place and the name of the Service, or of its workload.
+    pub(super) place: Option<(ManifestPlace, String)>,
+    pub(super) subjects: Vec<Subject>,
+}
+
+pub(super) struct ServiceJudge<'j> {
+    pub(super) indexes: [&'j Index; 2],
+    pub(super) charts: [&'j Chart<'j>; 2],
+    pub(super) reach: &'j ChangeReach,
+}
+
+/// A pod behind a port of a Service, and its own port.
+type PortServer<'i> = (&'i Arc<Pod>, u16);
+
+fn list_servers<'i>(index: &'i Index, service: &'i RegistryService, port: &'i RegistryPort) -> Vec<PortServer<'i>> {
+    index.endpoints(service, port, NOW).iter().filter_map(|endpoint| Some((endpoint.pod?, endpoint.port))).collect()
+}
+
+fn is_declared((pod, port): &PortServer<'_>) -> bool {
+    pod.template.container_ports.as_ref().is_some_and(|ports| ports.contains(port))
+}
+
+pub(super) fn describe_policies(loss: &AccessLoss) -> String {
+    let names: Vec<String> = loss.policies.iter().map(|(kind, key)| format!("{} {key}", kind.api_name())).collect();
+    list_names(names.iter())
+}
+
+pub(super) fn name_policies(loss: &AccessLoss) -> impl Iterator<Item = ObjectName> {
+    loss.policies.iter().map(|(kind, key)| ObjectName::new(*kind, key))
+}
+
+impl ServiceJudge<'_> {
+    pub(super) fn find_lost_ports(&self, losses: &[AccessLoss]) -> Vec<LostPort> {
+        let mut by_server = HashMap::new();
+        for loss in losses.iter().filter(|loss| loss.direction == PolicyDirection::Ingress) {
+            let known = by_server.entry(&loss.workload).or_insert(loss);
+            *known = if loss.is_total { loss } else { known };
+        }
+        let (mut keys, mut lost) = (self.indexes[0].keys(Kind::Service), Vec::new());
+        keys.sort_unstable();
+        for service in keys.iter().filter_map(|key| self.indexes[0].service(key)) {
+            for port in service.ports.iter().filter(|port| port.transport == Transport::Tcp) {
+                lost.extend(self.judge_port(service, port, &by_server));
+            }
+        }
+        lost
+    }
+
+    fn judge_port(
+        &self,
+        service: &RegistryService,
+        port: &RegistryPort,
+        losses: &HashMap<&ObjectKey, &AccessLoss>,
+    ) -> Option<LostPort> {
+        let servers = list_servers(self.indexes[0], service, port);
+        let server = servers.first().filter(|(pod, _)| !pod.is_waypoint())?.0;
+        let workloads: HashSet<ObjectKey> = servers.iter().map(|(pod, _)| name_workload(pod)).collect();
+        let of_policies = workloads.iter().filter_map(|workload| losses.get(workload));
+        let of_policies = of_policies.min_by_key(|loss| (!loss.is_total, &loss.workload));
+        let of_port = self.find_loss(service, port, &servers);
+        let is_gone = of_port.is_some();
+        let (effect, why) = of_port.or_else(|| {
+            let loss = of_policies?;
+            let (effect, calls) =
+                if loss.is_total { (Effect::Breaks, "no call any more") } else { (Effect::Unknown, "fewer calls") };
+            Some((effect, format!("the policies of {} admit {calls} ({})", loss.workload, describe_policies(loss))))
+        })?;
+        let ObjectKey { namespace, name } = &service.key;
+        let place = self.charts.iter().rev().find_map(|chart| {
+            let of_service = chart.find("Service", namespace, name).map(|at| Place::new(at, "/spec"));
+            Some(chart.describe(&of_service.or_else(|| Some(chart.workloads[chart.find_workload(server)?].place("")))?))
+        });
+        let objects = of_policies.filter(|_| !is_gone).into_iter().flat_map(|loss| name_policies(loss));
+        let objects = objects.chain([ObjectName::new(Kind::Service, &service.key)]).map(Subject::Object);
+        let subjects = objects.chain(servers.iter().map(|(pod, _)| Subject::Workload(name_workload(pod)))).collect();
+        Some(LostPort {
+            host: service.hostname.clone(),
+            port: port.number,
+            effect,
+            why,
+            is_gone,
+            server: Arc::clone(server),
+            place,
+            subjects,
+        })
+    }
+
+    /// `servers` has those of the earlier render, and is not empty.
+    fn find_loss(
+        &self,
+        old: &RegistryService,
+        port: &RegistryPort,
+        servers: &[PortServer<'_>],
+    ) -> Option<(Effect, String)> {
+        let (after, (server, target)) = (self.indexes[1], servers[0]);
+        let remaining: Vec<PortServer<'_>> =
+            servers.iter().filter_map(|(pod, port)| Some((after.known_pod(&pod.key)?, *port))).collect();
+        let sure_if = |is_sure| if is_sure { Effect::Breaks } else { Effect::Unknown };
+        let is_sure = !self.reach.may_replace_pods(&old.key.namespace);
+        // Scrapers discover their targets, so they follow a port that moves or goes.
+        let is_found_again = is_metrics_port(&port.name) && !remaining.iter().any(is_declared);
+        let Some(new) = after.service(&old.key) else {
+            let why = if remaining.is_empty() { "the Service and its pods are gone" } else { "the Service is gone" };
+            return (!is_found_again).then(|| (sure_if(is_sure && !remaining.is_empty()), why.to_owned()));
+        };
+        if new.alias_of.is_some() {
+            return Some((Effect::Unknown, "the Service is now another name of a host".to_owned()));
+        }
+        let Some(port) = new.ports.iter().find(|new| (new.number, new.transport) == (port.number, Transport::Tcp))
+        else {
+            // The clients of a headless Service dial the port of the pod, but sidecars need its declaration.
+            let is_needed =
+                !is_found_again && (!new.is_headless() || matches!(*server.enrolment, Enrolment::Sidecar(_)));
+            return is_needed.then(|| (sure_if(!new.is_headless()), "the Service no longer has this port".to_owned()));
+        };
+        if after.endpoints(new, port, NOW).is_empty() {
+            let why = format!(
+                "this port of the Service no longer leads to {}, nor to another pod",
+                describe_workload(server)
+            );
+            return Some((sure_if(is_sure && !self.charts[1].is_autoscaled(server)), why));
+        }
+        let now = list_servers(after, new, port);
+        let moved = now.first().filter(|(pod, port)| *port != target && !pod.is_gateway() && !new.is_headless());
+        let (pod, port) = moved.filter(|_| !now.iter().any(is_declared))?;
+        // The same pods with the same configuration listen on the same ports.
+        let chart = self.charts[1];
+        let is_mentioned = chart
+            .find_workload(pod)
+            .is_none_or(|at| chart.workloads[at].template.to_string().contains(&port.to_string()));
+        let why =
+            format!("the Service now leads to port {port} of {}, which no container declares", describe_workload(pod));
+        Some((sure_if(is_declared(&(pod, target)) && !is_mentioned), why))
+    }
+}

@@ -1,0 +1,267 @@
+//! Which edits of a small platform pass, which break it, and which findings about it are errors.
+
+use crate::manifests::with_options;
+use tracer_api::{RenderImpact, Severity};
+use tracer_objects::{FactsLocation, SourceObjects};
+
+/// One object in each line: its kind, its namespace and name, and its spec. No manifest names a client of `stock`.
+const PLATFORM: &str = "
+Deployment shop/cart {image: cart, env: [{name: WEB, value: 'http://web'}]}
+Deployment shop/web {image: 'web:1', ports: [{containerPort: 8080}]}
+Deployment shop/stock {image: stock, ports: [{containerPort: 9000}]}
+Service shop/web {selector: {app: web}, ports: [{name: http, port: 80, targetPort: 8080}]}
+Service shop/stock {selector: {app: stock}, ports: [{name: http, port: 90, targetPort: 9000}]}
+PeerAuthentication shop/strict {mtls: {mode: STRICT}}
+DestinationRule shop/stock {host: stock, subsets: [{name: one, labels: {version: v1}}]}
+VirtualService shop/stock {hosts: [stock], http: [{match: [{uri: {prefix: /items}}], route: [{destination: {host: stock, subset: one}}]}]}
+Gateway shop/public {selector: {app: edge}, servers: [{port: {number: 80, name: http, protocol: HTTP}, hosts: ['*']}]}
+VirtualService shop/site {hosts: [shop.example], gateways: [public], http: [{match: [{uri: {prefix: /shop}}], route: [{destination: {host: web}}]}]}
+AuthorizationPolicy shop/stock {selector: {matchLabels: {app: stock}}, rules: [{from: [{source: {principals: [cluster.local/ns/shop/sa/web, cluster.local/ns/batch/sa/job]}}]}]}
+NetworkPolicy shop/stock {podSelector: {matchLabels: {app: stock}}, ingress: [{from: [{podSelector: {matchLabels: {app: web}}}]}]}
+";
+
+/// Objects that are gaps of `analyze`.
+const UNKNOWNS: &str = "
+EnvoyFilter shop/script {configPatches: [{applyTo: HTTP_FILTER, patch: {operation: INSERT_FIRST, value: {name: script-1}}}]}
+VirtualService shop/partner {hosts: [partner.example], gateways: [edge/shared], http: [{route: [{destination: {host: web.shop.svc.cluster.local}}]}]}
+HelmRelease tools/a {chartRef: {kind: OCIRepository, name: a}}
+HelmRelease tools/b {values: {size: 1}}
+OCIRepository tools/a {ref: {tag: '1.0'}}
+";
+
+fn render(lines: &str, label: &str) -> SourceObjects {
+    let write = |line: &str| {
+        let [kind, key, spec] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        let (namespace, name) = key.split_once('/').unwrap();
+        let api = match kind {
+            "Deployment" => "apps/v1",
+            "Service" | "Secret" | "Namespace" => "v1",
+            "NetworkPolicy" => "networking.k8s.io/v1",
+            "HTTPRoute" => "gateway.networking.k8s.io/v1",
+            "HelmRelease" => "helm.toolkit.fluxcd.io/v2",
+            "OCIRepository" | "Database" => "example.com/v1",
+            _ if kind.contains("Auth") => "security.istio.io/v1",
+            _ => "networking.istio.io/v1alpha3",
+        };
+        let body = match kind {
+            "Deployment" => {
+                let (container, labels) = spec[1..].split_once(" + ").unwrap_or((&spec[1..], ""));
+                let account = if labels.contains("renamed") { "renamed" } else { name };
+                let pod = format!("{{serviceAccountName: {account}, containers: [{{name: main, {container}]}}");
+                let metadata = format!("{{labels: {{app: {name}, version: v1, chart: {label}, {labels}}}}}");
+                format!(
+                    "spec: {{selector: {{matchLabels: {{app: {name}}}}}, template: {{metadata: {metadata}, spec: {pod}}}}}"
+                )
+            }
+            "Secret" => format!("stringData: {spec}"),
+            _ => format!("spec: {spec}"),
+        };
+        format!(
+            "---\napiVersion: {api}\nkind: {kind}\nmetadata: {{name: {name}, namespace: '{namespace}', labels: {{chart: {label}}}}}\n{body}\n"
+        )
+    };
+    let text: String = lines.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).map(write).collect();
+    SourceObjects::parse(&FactsLocation::Stdin, &text, "shop").unwrap()
+}
+
+/// Applies edits of the forms `OLD => NEW`, `-KIND NAME` and `+LINE`, which `; ` separates.
+fn edit(base: &str, edits: &str) -> String {
+    edits.split("; ").fold(base.to_owned(), |text, edit| {
+        let (old, new) = match edit.split_at(1) {
+            ("+", line) => return format!("{text}{line}\n"),
+            ("-", start) => (format!("\n{start}"), "\n#"),
+            _ => edit.split_once(" => ").map(|(old, new)| (old.to_owned(), new)).unwrap(),
+        };
+        assert_eq!(text.matches(&old).count(), 1, "{edit}");
+        text.replace(&old, new)
+    })
+}
+
+/// Each object gets another label too, as in a new version of a chart.
+fn compare(base: &str, edits: &str) -> RenderImpact {
+    let (old, new) = (render(base, "old"), render(&edit(base, edits), "new"));
+    with_options(None, |options| tracer_analyze::compare(&old, &new, options)).unwrap().answer
+}
+
+fn assert_conclusion(base: &str, expected: &str, edits: &[&str]) {
+    let wrong = edits.iter().filter_map(|edits| {
+        let RenderImpact { conclusion, calls, findings, gaps, .. } = compare(base, edits);
+        let signs = [
+            calls.iter().any(|call| call.effect == "breaks"),
+            findings.iter().any(|found| found.severity == Severity::Error),
+        ];
+        let calls: Vec<_> = calls.iter().map(|call| (&call.effect, call.describe(), &call.why)).collect();
+        let findings: Vec<_> = findings.iter().map(|found| &found.message).collect();
+        (conclusion != expected || signs != [expected == "problems"; 2])
+            .then(|| format!("{edits}: {conclusion} {calls:?} {findings:?} {gaps:?}\n"))
+    });
+    let wrong: String = wrong.collect();
+    assert!(wrong.is_empty(), "{wrong}");
+}
+
+#[test]
+fn a_harmless_edit_passes_also_beside_unknown_objects() {
+    for base in [PLATFORM.to_owned(), [PLATFORM, UNKNOWNS].concat()] {
+        assert_conclusion(
+            &base,
+            "clear",
+            &[
+                "web:1 => web:2",
+                "sa/job] => sa/job, cluster.local/ns/batch/sa/other]",
+                "principals: [cluster.local/ns/shop/sa/web, cluster.local/ns/batch/sa/job] => namespaces: [shop, batch]",
+                "AuthorizationPolicy shop/stock => AuthorizationPolicy shop/renamed",
+                "+AuthorizationPolicy shop/more {selector: {matchLabels: {app: stock}}, rules: [{to: [{operation: {paths: [/ping]}}]}]}",
+                "+AuthorizationPolicy elsewhere/none {}",
+                "+NetworkPolicy shop/cart {podSelector: {matchLabels: {app: cart}}}",
+                "ingress: [ => ingress: [{ports: [{port: 1234}]}, ",
+                "-NetworkPolicy shop/stock; -AuthorizationPolicy shop/stock",
+                "subsets: [ => subsets: [{name: two, labels: {version: v2}}, ",
+                "/items}}], => /items}}], timeout: 5s,",
+                "prefix: /shop}} => prefix: /shop}}, {uri: {prefix: /store}}",
+                "prefix: /shop}} => prefix: /}}",
+                "[public], http: [ => [public], http: [{match: [{method: {exact: OPTIONS}}], directResponse: {status: 204}}, ",
+                "VirtualService shop/site => VirtualService shop/renamed",
+                "-VirtualService shop/stock",
+                "+Service shop/more {selector: {app: stock}, ports: [{name: http, port: 9000}]}",
+                "containerPort: 9000 => containerPort: 9001; targetPort: 9000 => targetPort: 9001",
+            ],
+        );
+    }
+}
+
+#[test]
+fn a_sure_break_needs_no_known_client() {
+    assert_conclusion(
+        &[PLATFORM, UNKNOWNS].concat(),
+        "problems",
+        &[
+            "{selector: {app: stock} => {selector: {app: stokc}",
+            "-Service shop/stock",
+            "-Deployment shop/stock",
+            "port: 90, => port: 91,",
+            "targetPort: 9000 => targetPort: 9001",
+            "targetPort: 9000 => targetPort: missing",
+            "subset: one => subset: two",
+            "-DestinationRule shop/stock",
+            "labels: {version: v1} => labels: {version: v2}",
+            "host: stock, subset: one => host: depot",
+            "subset: one}} => subset: one}, weight: 90}, {destination: {host: depot}, weight: 10}",
+            "host: stock, subsets => host: stock, trafficPolicy: {tls: {mode: DISABLE}}, subsets",
+            "prefix: /items => prefix: /things",
+            "prefix: /shop => exact: /shop",
+            "[shop.example] => [shpo.example]",
+            "[public] => [pulbic]",
+            "-VirtualService shop/site",
+            "-Gateway shop/public",
+            "{host: web} => {host: front}",
+            "+AuthorizationPolicy shop/all {selector: {matchLabels: {app: stock}}, action: DENY, rules: [{}]}",
+            "ingress: [{from: [{podSelector: {matchLabels: {app: web}}}]}] => ingress: []",
+        ],
+    );
+}
+
+#[test]
+fn an_edit_that_may_break_unknown_clients_is_a_gap() {
+    assert_conclusion(
+        PLATFORM,
+        "incomplete",
+        &[
+            ", cluster.local/ns/batch/sa/job => ",
+            "matchLabels: {app: web} => matchLabels: {app: web, tier: front}",
+            "containerPort: 8080}]} => containerPort: 8080}]} + account: renamed",
+            "+RequestAuthentication shop/token {selector: {matchLabels: {app: stock}}, jwtRules: [{issuer: me}]}",
+            "-Deployment shop/stock; +Database shop/stock {}",
+            "-Deployment shop/stock; -Service shop/stock; -VirtualService shop/stock",
+            "app: edge => app: other",
+        ],
+    );
+}
+
+#[test]
+fn a_gap_fails_only_the_change_that_reaches_its_subject() {
+    let base = [PLATFORM, UNKNOWNS].concat();
+    for (edits, expected) in [
+        ("size: 1 => size: 2", "wrapped b"),
+        ("-HelmRelease tools/b", "wrapped b"),
+        ("tag: '1.0' => tag: '1.1'", "wrapped a"),
+        ("+AuthorizationPolicy tools/none {}", "wrapped a, wrapped b"),
+        ("partner.example => other.example", "gateway partner"),
+        ("script-1 => script-2", "extension script, open-outcome script"),
+        ("-EnvoyFilter shop/script", "extension script, open-outcome script"),
+    ] {
+        let gaps = compare(&base, edits).gaps;
+        let gaps = gaps.iter().map(|gap| {
+            format!("{} {}", gap.code, gap.about.iter().find(|object| object.kind != "Deployment").unwrap().name)
+        });
+        assert_eq!(gaps.collect::<Vec<_>>().join(", "), expected, "{edits}");
+    }
+}
+
+#[test]
+fn the_loss_of_a_service_entry_breaks_only_a_closed_mesh() {
+    let open = edit(
+        PLATFORM,
+        "+ServiceEntry shop/pay {hosts: [pay.example], resolution: DNS, ports: [{number: 443, name: tls, protocol: TLS}]}",
+    );
+    assert_conclusion(&open, "clear", &["-ServiceEntry shop/pay"]);
+    let closed = edit(&open, "+Sidecar shop/default {outboundTrafficPolicy: {mode: REGISTRY_ONLY}}");
+    assert_conclusion(&closed, "problems", &["-ServiceEntry shop/pay"]);
+}
+
+#[test]
+fn an_error_needs_a_sure_call_and_a_sure_failure() {
+    let plain = "'http://web'}]} => 'http://web'}]} + sidecar.istio.io/inject: 'false'";
+    let policy = |client: &str| {
+        let rule =
+            format!("{{from: [{{source: {{namespaces: [{client}]}}}}], to: [{{operation: {{paths: [/price]}}}}]}}");
+        format!(
+            "-VirtualService shop/site; +AuthorizationPolicy shop/web {{selector: {{matchLabels: {{app: web}}}}, rules: [{rule}]}}"
+        )
+    };
+    let secret = |keys: &str| {
+        format!(
+            "protocol: HTTP}} => protocol: HTTPS}}, tls: {{mode: SIMPLE, credentialName: site}}; +Secret shop/site {{{keys}}}"
+        )
+    };
+    let http_route = |port: u16| {
+        format!(
+            "+HTTPRoute shop/web {{parentRefs: [{{group: '', kind: Service, name: web}}], rules: [{{matches: [{{path: {{value: /next}}}}], backendRefs: [{{name: web, port: {port}}}]}}]}}"
+        )
+    };
+    let cases = [
+        ("web:1 => web:2", None),
+        ("-DestinationRule shop/stock", Some(Severity::Error)),
+        ("labels: {version: v1} => labels: {version: v2}", Some(Severity::Error)),
+        ("{host: web} => {host: wbe}", Some(Severity::Error)),
+        ("{host: web} => {host: elsewhere}", Some(Severity::Hint)),
+        ("{host: web} => {host: elsewhere}; +Namespace /shop {}", Some(Severity::Error)),
+        ("{host: web} => {host: elsewhere}; +Namespace /shop {}; +Database shop/db {}", Some(Severity::Hint)),
+        ("[public] => [edge/shared]", None),
+        ("[public] => [edge/shared]; {host: web} => {host: web, subset: none}", Some(Severity::Error)),
+        (
+            "+VirtualService shop/third {hosts: [stock], http: [{match: [{uri: {exact: /b}}], route: [{destination: {host: stock}}]}]}",
+            Some(Severity::Error),
+        ),
+        (&http_route(80), None),
+        (&http_route(8080), Some(Severity::Error)),
+        (plain, Some(Severity::Error)),
+        (&format!("{plain}; -PeerAuthentication shop/strict"), Some(Severity::Hint)),
+        (&policy("shop"), None),
+        (&policy("other"), Some(Severity::Error)),
+        (&secret("cert: a, key: b"), None),
+        (&secret("chain.pem: a, key.pem: b"), Some(Severity::Error)),
+        ("+Namespace /shop {}; +Deployment shop/proxy {image: auto}", None),
+        (
+            "+Namespace /shop {}; +Deployment shop/proxy {image: auto} + sidecar.istio.io/inject: 'false'",
+            Some(Severity::Error),
+        ),
+    ];
+    let wrong = cases.iter().filter_map(|(edits, expected)| {
+        let manifests = render(&edit(PLATFORM, edits), "new");
+        let answer = with_options(None, |options| tracer_analyze::analyze(&manifests, options)).unwrap().answer;
+        let worst = answer.findings.first().filter(|finding| finding.severity != Severity::Guess);
+        (worst.map(|finding| finding.severity) != *expected).then(|| format!("{edits}: {worst:?}\n"))
+    });
+    let wrong: String = wrong.collect();
+    assert!(wrong.is_empty(), "{wrong}");
+}

@@ -1,0 +1,263 @@
+//! Compares the policies of each workload in two states of the facts. This shows what a change takes from the clients
+//! that no known call stands for.
+
+mod cover;
+
+use crate::mesh::facts::{
+    Attribute, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Enrolment, Kind, NetworkPeer,
+    NetworkPolicy, NetworkRule, ObjectKey, Pod, PolicyDirection, PolicyTarget, RequestAuthentication,
+};
+use crate::mesh::gateway::find_gateway_policies;
+use crate::mesh::index::Index;
+use crate::mesh::proxy_scope::ProxyScope;
+use crate::mesh::waypoint::{find_pod_waypoint, find_service_waypoint};
+use crate::net::Ktime;
+use cover::{covers_access, covers_connections};
+use rustc_hash::{FxHashMap as HashMap, FxHashSet as HashSet};
+
+/// Calls of one workload, or to it, that its policies admitted and may no longer admit.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AccessLoss {
+    /// The namespace and the name of the workload.
+    pub workload: ObjectKey,
+    pub direction: PolicyDirection,
+    /// Whether no call at all is admitted any more.
+    pub is_total: bool,
+    /// The policies that differ for the workload, or that no longer name it.
+    pub policies: Vec<(Kind, ObjectKey)>,
+}
+
+/// One workload, before and after the change.
+type ScopePair<'i> = [ProxyScope<'i>; 2];
+
+/// Whether a loss is total, and its policies.
+type Narrowing = (bool, Vec<(Kind, ObjectKey)>);
+
+/// The policies that one proxy enforces.
+type ProxyPolicies<'i> = (Vec<&'i AuthorizationPolicy>, Vec<&'i RequestAuthentication>);
+
+/// Returns the losses of the workloads that both states have.
+pub fn find_access_losses(before: &Index, after: &Index, as_of: Ktime) -> Vec<AccessLoss> {
+    let [old, new] = [before, after].map(list_workloads);
+    let (mut losses, mut imports, names) = (Vec::new(), HashMap::default(), NamedClients::new(after));
+    for (workload, old) in &old {
+        let Some(new) = new.get(workload) else { continue };
+        let scopes = [ProxyScope::new(before, old, as_of), ProxyScope::new(after, new, as_of)];
+        let of_sidecar = imports
+            .entry((&old.key.namespace, scopes.map(|scope| scope.sidecar.map(|sidecar| &sidecar.key))))
+            .or_insert_with(|| compare_imports(scopes));
+        let found = [
+            (PolicyDirection::Ingress, compare_proxy(&scopes.map(find_own_policies))),
+            (PolicyDirection::Ingress, compare_proxy(&scopes.map(find_waypoint_policies)).map(|(_, all)| (false, all))),
+            (PolicyDirection::Ingress, compare_network(scopes, PolicyDirection::Ingress)),
+            (PolicyDirection::Egress, compare_network(scopes, PolicyDirection::Egress)),
+            (PolicyDirection::Egress, of_sidecar.clone().filter(|_| matches!(*new.enrolment, Enrolment::Sidecar(_)))),
+            (PolicyDirection::Egress, names.compare(scopes)),
+        ];
+        let is_server = old.is_gateway()
+            || old.template.container_ports.as_ref().is_none_or(|ports| !ports.is_empty())
+            || before.services_with_endpoint(old.ips[0]).next().is_some();
+        let found = found.into_iter().filter(|(direction, _)| is_server || *direction == PolicyDirection::Egress);
+        losses.extend(found.filter_map(|(direction, found)| {
+            found.map(|(is_total, policies)| AccessLoss { workload: workload.clone(), direction, is_total, policies })
+        }));
+    }
+    losses.sort_by(|one, other| one.workload.cmp(&other.workload));
+    losses
+}
+
+/// Returns the first running pod of each workload.
+fn list_workloads(index: &Index) -> HashMap<ObjectKey, &Pod> {
+    let mut keys = index.keys(Kind::Pod);
+    keys.sort_unstable();
+    let pods = keys.iter().rev().filter_map(|key| index.known_pod(key)).filter(|pod| !pod.gone && !pod.ips.is_empty());
+    pods.map(|pod| (ObjectKey { name: pod.workload.name.clone(), ..pod.key.clone() }, &**pod)).collect()
+}
+
+fn find_own_policies(scope: ProxyScope<'_>) -> ProxyPolicies<'_> {
+    let has_none = *scope.proxy.enrolment == Enrolment::None || scope.proxy.is_waypoint();
+    if has_none { ProxyPolicies::default() } else { find_gateway_policies(&scope) }
+}
+
+/// Returns the policies for the waypoints in front of a pod and its Services.
+fn find_waypoint_policies(ProxyScope { index, proxy, mesh, .. }: ProxyScope<'_>) -> ProxyPolicies<'_> {
+    let services: Vec<_> = index.services_with_endpoint(proxy.ips[0]).map(|(service, ..)| service).collect();
+    let of_services = services.iter().filter_map(|service| find_service_waypoint(index, service));
+    let waypoints: Vec<ObjectKey> = of_services.chain(find_pod_waypoint(index, proxy)).map(|found| found.key).collect();
+    let applies = |key: &ObjectKey, targets: &[PolicyTarget]| {
+        let is_named = |name, other: &ObjectKey| other.name == name && other.namespace == key.namespace;
+        targets.iter().any(|target| match target {
+            PolicyTarget::Service(name) => services.iter().any(|service| is_named(name.as_str(), &service.key)),
+            PolicyTarget::Gateway(name) => waypoints.iter().any(|waypoint| is_named(name.as_str(), waypoint)),
+            PolicyTarget::GatewayClass(_) => true,
+            PolicyTarget::ServiceEntry(_) | PolicyTarget::Other => false,
+        })
+    };
+    let namespaces: HashSet<_> =
+        waypoints.iter().flat_map(|key| [&key.namespace, &proxy.key.namespace, &mesh.root_namespace]).collect();
+    let policies = namespaces.iter().flat_map(|name| index.authorization_policies(name)).map(AsRef::as_ref);
+    let tokens = namespaces.iter().flat_map(|name| index.request_authentications(name)).map(AsRef::as_ref);
+    (
+        policies.filter(|policy| !policy.dry_run && applies(&policy.key, &policy.targets)).collect(),
+        tokens.filter(|policy| applies(&policy.key, &policy.targets)).collect(),
+    )
+}
+
+/// Returns the rules with an action, or `None` if no policy has it.
+fn list_rules<'i>(
+    policies: &[&'i AuthorizationPolicy],
+    action: &AuthorizationAction,
+) -> Option<Vec<&'i AuthorizationRule>> {
+    let mut found = policies.iter().filter(|policy| policy.action == *action).peekable();
+    found.peek()?;
+    Some(found.flat_map(|policy| &policy.rules).collect())
+}
+
+fn compare_proxy([(old, old_tokens), (new, new_tokens)]: &[ProxyPolicies<'_>; 2]) -> Option<Narrowing> {
+    let any = AuthorizationRule::default();
+    let is_closed = |policies| {
+        list_rules(policies, &AuthorizationAction::Allow).is_some_and(|rules| rules.is_empty())
+            || list_rules(policies, &AuthorizationAction::Deny).is_some_and(|rules| covers_access(&rules, &any))
+    };
+    if (old, old_tokens) == (new, new_tokens) || is_closed(old) {
+        return None;
+    }
+    let [allowed, allows] =
+        [old, new].map(|all| list_rules(all, &AuthorizationAction::Allow).unwrap_or_else(|| vec![&any]));
+    let denies_more = |policy: &&AuthorizationPolicy| {
+        let denied = list_rules(old, &policy.action).unwrap_or_default();
+        !matches!(policy.action, AuthorizationAction::Allow | AuthorizationAction::Audit)
+            && policy.rules.iter().any(|rule| !covers_access(&denied, rule))
+    };
+    // A login service may add what a later check needs.
+    let loses_service = |policy: &&AuthorizationPolicy| {
+        let asked = list_rules(new, &policy.action).unwrap_or_default();
+        matches!(policy.action, AuthorizationAction::Custom { .. })
+            && policy.rules.iter().any(|rule| !covers_access(&asked, rule))
+    };
+    let mut policies = Vec::new();
+    if allowed.iter().any(|rule| !covers_access(&allows, rule))
+        || new.iter().any(denies_more)
+        || old.iter().any(loses_service)
+    {
+        policies.extend(list_different(old, new).map(|policy| (Kind::AuthorizationPolicy, policy.key.clone())));
+    }
+    // Without any rule, a proxy passes every token on.
+    let [accepted, accepts] =
+        [old_tokens, new_tokens].map(|all| all.iter().flat_map(|policy| &policy.rules).collect::<Vec<_>>());
+    if accepted.iter().any(|rule| !accepts.contains(rule))
+        || accepts.iter().any(|rule| accepted.is_empty() || rule.is_required && !accepted.contains(rule))
+    {
+        policies.extend(
+            list_different(old_tokens, new_tokens).map(|policy| (Kind::RequestAuthentication, policy.key.clone())),
+        );
+    }
+    conclude(is_closed(new), policies)
+}
+
+fn compare_network(scopes: ScopePair<'_>, direction: PolicyDirection) -> Option<Narrowing> {
+    let [old, new] = scopes.map(|scope| scope.index.selecting_policies(scope.proxy, direction));
+    // Only a rule shows that a pod makes calls which the manifests lack, but a Service invites calls.
+    if old == new
+        || new.is_empty()
+        || scopes[1].proxy.host_network
+        || old.is_empty() && direction == PolicyDirection::Egress
+    {
+        return None;
+    }
+    let any = NetworkRule::default();
+    let [admitted, admits] = [&old, &new].map(|policies| {
+        let rules = policies.iter().filter_map(|policy| policy.rules(direction)).flatten();
+        rules.chain(policies.is_empty().then_some(&any)).collect::<Vec<_>>()
+    });
+    admitted.iter().find(|rule| !covers_connections(&admits, rule))?;
+    let has_other_policies = Kind::PLUGIN_POLICIES.iter().any(|kind| scopes[1].index.count_objects(*kind) > 0);
+    let is_total = admits.is_empty() && !has_other_policies && new.iter().all(|policy| !policy.is_partial);
+    conclude(is_total, list_different(&old, &new).map(|policy| (Kind::NetworkPolicy, policy.key.clone())).collect())
+}
+
+/// Returns the Sidecars if one imported a Service that its successor does not.
+fn compare_imports([old, new]: ScopePair<'_>) -> Option<Narrowing> {
+    let sidecars = [old.sidecar?, new.sidecar?];
+    let is_lost = |key: &ObjectKey| {
+        old.index.service(key).zip(new.index.service(key)).is_some_and(|(was, is)| old.can_see(was) && !new.can_see(is))
+    };
+    (sidecars[0].egress != sidecars[1].egress && old.index.keys(Kind::Service).iter().any(is_lost))
+        .then(|| conclude(false, sidecars.map(|sidecar| (Kind::Sidecar, sidecar.key.clone())).into()))?
+}
+
+fn list_different<'p, T: PartialEq>(old: &'p [T], new: &'p [T]) -> impl Iterator<Item = &'p T> {
+    new.iter().filter(|item| !old.contains(item)).chain(old.iter().filter(|item| !new.contains(item)))
+}
+
+fn conclude(is_total: bool, mut policies: Vec<(Kind, ObjectKey)>) -> Option<Narrowing> {
+    policies.sort_unstable();
+    policies.dedup();
+    (!policies.is_empty()).then_some((is_total, policies))
+}
+
+/// The policies that admit clients by their identity or their labels.
+struct NamedClients<'i> {
+    /// By the namespace and the name of a service account.
+    by_account: HashMap<(&'i str, &'i str), Vec<&'i ObjectKey>>,
+    /// By each key of a label in the selectors of their peers.
+    by_label: HashMap<&'i str, Vec<&'i NetworkPolicy>>,
+}
+
+impl<'i> NamedClients<'i> {
+    fn new(index: &'i Index) -> Self {
+        let mut names = Self { by_account: HashMap::default(), by_label: HashMap::default() };
+        let list_namespaces = |kind| index.keys(kind).into_iter().map(|key| key.namespace).collect::<HashSet<_>>();
+        for policy in
+            list_namespaces(Kind::AuthorizationPolicy).iter().flat_map(|name| index.authorization_policies(name))
+        {
+            let rules = policy.rules.iter().filter(|_| policy.action == AuthorizationAction::Allow && !policy.dry_run);
+            for condition in rules.flat_map(|rule| rule.from.iter().flatten().chain(&rule.when)) {
+                let accounts = condition.values.iter().filter_map(|value| match condition.attribute {
+                    Attribute::SourcePrincipal => value.split_once("/ns/")?.1.split_once("/sa/"),
+                    Attribute::SourceServiceAccount => value.split_once('/').or(Some((&policy.key.namespace, value))),
+                    _ => None,
+                });
+                accounts.for_each(|account| names.by_account.entry(account).or_default().push(&policy.key));
+            }
+        }
+        for policy in list_namespaces(Kind::NetworkPolicy).iter().flat_map(|name| index.network_policies(name)) {
+            for peer in policy.ingress.iter().flatten().flat_map(|rule| &rule.peers) {
+                let NetworkPeer::Pods { namespaces, pods } = peer else { continue };
+                for selector in namespaces.iter().chain([pods]) {
+                    let keys = selector.match_labels.iter().map(|(key, _)| key);
+                    let keys = keys.chain(selector.match_expressions.iter().map(|expression| &expression.key));
+                    keys.for_each(|key| names.by_label.entry(key).or_default().push(policy));
+                }
+            }
+        }
+        names
+    }
+
+    /// Returns the policies that name the former identity or labels of a client, and not the new ones.
+    fn compare(&self, scopes: ScopePair<'i>) -> Option<Narrowing> {
+        let [named, names] = scopes.map(|ProxyScope { proxy, .. }| {
+            let found = self.by_account.get(&(&*proxy.key.namespace, &*proxy.template.service_account));
+            found.filter(|_| *proxy.enrolment != Enrolment::None).map_or(&[][..], Vec::as_slice)
+        });
+        let lost = named.iter().filter(|key| !std::ptr::eq(named, names) && !names.contains(key));
+        let mut policies: Vec<_> = lost.map(|key| (Kind::AuthorizationPolicy, (*key).clone())).collect();
+        let home = &scopes[0].proxy.key.namespace;
+        let [old, new] = scopes.map(|scope| {
+            let labels = scope.index.namespace(home).into_iter().flat_map(|namespace| namespace.labels.iter().cloned());
+            [scope.proxy.labels.clone(), labels.chain([("kubernetes.io/metadata.name".into(), home.clone())]).collect()]
+        });
+        let changed =
+            old.iter().zip(&new).flat_map(|(old, new)| old.iter().filter(|(key, value)| new.get(key) != Some(value)));
+        for policy in changed.filter_map(|(key, _)| self.by_label.get(key.as_str())).flatten() {
+            let [admitted, admits] = [&old, &new].map(|[of_pod, of_namespace]| {
+                policy.ingress.iter().flatten().flat_map(|rule| &rule.peers).any(|peer| {
+                    matches!(peer, NetworkPeer::Pods { namespaces, pods } if pods.selects(of_pod)
+                        && namespaces.as_ref().map_or(policy.key.namespace == *home, |all| all.selects(of_namespace)))
+                })
+            });
+            policies.extend((admitted && !admits).then(|| (Kind::NetworkPolicy, policy.key.clone())));
+        }
+        conclude(false, policies)
+    }
+}

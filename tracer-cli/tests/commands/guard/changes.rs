@@ -1,1 +1,0 @@
-//! Tests which changes fail `impact --base`, and which findings are errors.
