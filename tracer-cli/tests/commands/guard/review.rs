@@ -120,6 +120,13 @@ fn results_are_on_the_line_of_the_chart_that_writes_the_field() {
 }
 
 #[test]
+fn a_gap_is_at_its_object() {
+    let new = format!("{SHOP}{FILTER}");
+    let run = run(&[("new.yaml", &new)], &["analyze", "-f", "new.yaml", "-osarif"]);
+    assert_eq!(list_places(&run, "locations"), [find_line(&new, "EnvoyFilter")], "{run:?}");
+}
+
+#[test]
 fn each_rule_has_its_texts() {
     for new in
         [SHOP.replace("port: 80\n", "port: 81\n"), format!("{SHOP}{FILTER}"), SHOP.replace("selector", "selecter")]

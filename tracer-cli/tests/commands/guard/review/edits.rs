@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use std::path::Path;
-use tracer_edits::judge::is_right;
+use tracer_edits::judge::{MissRate, find_miss, is_right, write_renders};
 use tracer_edits::platform::Platform;
 use tracer_edits::sample::{EditLabel, LabelledEdit, SampleOptions, list_kinds};
 
@@ -60,4 +60,27 @@ fn a_gap_is_right_for_neither_label() {
         let answer = json!({"conclusion": conclusion, "calls": [{"effect": effect}]});
         assert_eq!(EditLabel::ALL.map(|label| is_right(label, Some(status), &answer)), expected, "{answer}");
     }
+}
+
+fn check_target(label: EditLabel) {
+    let (platform, folder) = (read_platform(), tempfile::tempdir().unwrap());
+    let edits = list_edits(&platform, label.name());
+    let judge = |edit| {
+        write_renders(&platform, edit, folder.path()).unwrap();
+        let miss = find_miss(Path::new(env!("CARGO_BIN_EXE_mesh-tracer")), label, folder.path()).unwrap();
+        miss.map(|miss| format!("{edit}: {miss}"))
+    };
+    let misses: Vec<String> = edits.iter().filter_map(judge).collect();
+    let rate = MissRate { missed: misses.len(), edits: edits.len() };
+    assert!(rate.edits >= 100 && rate.meets_target(label), "{rate:?}\n{}", misses.join("\n"));
+}
+
+#[test]
+fn harmless_edits_meet_their_target() {
+    check_target(EditLabel::Harmless);
+}
+
+#[test]
+fn breaking_edits_meet_their_target() {
+    check_target(EditLabel::Breaking);
 }
