@@ -89,6 +89,7 @@ pub(crate) fn judge(
     let is_empty = pairs.is_empty() && calls.is_empty() && findings.is_empty() && !changes.is_empty();
     let mut coverage = Coverage::new(is_empty.then(|| Gap::new(GapKind::NoEvidence, "the manifests imply no call")));
     gaps::add_gaps([&base.seen, &new.seen], &judged, &reach, &mut coverage);
+    coverage.extend(changes.iter().filter_map(ObjectDifference::find_unverified));
     coverage.extend(describe_unknown(&calls, &findings));
     coverage.extend(describe_other_losses(&losses, &ports));
     for note in analysis.coverage.notes() {
@@ -136,7 +137,10 @@ fn judge_calls<'c>(
     let (mut judged, mut unguarded) = (Vec::new(), Vec::new());
     for pair in pairs {
         let judge = CallJudge { indexes: [before, after], reach, narrowing };
-        let call = (pair.key.from != MESH_CLIENTS).then(|| judge.judge(*pair));
+        let is_stand_in = pair.key.from == MESH_CLIENTS;
+        let mut call = (!is_stand_in || pair.key.path.is_some()).then(|| judge.judge(*pair));
+        let meets_policy =
+            call.take_if(|_| is_stand_in).is_some_and(|call| call.verdicts[1].as_ref().is_some_and(is_denied));
         let is_kept_out = |call: &JudgedCall| {
             pair.call.has_unknown_clients
                 && call.effect == Effect::None
@@ -144,7 +148,7 @@ fn judge_calls<'c>(
         };
         match call.filter(|call| !is_kept_out(call)) {
             Some(call) => judged.push((*pair, call)),
-            None => unguarded.push(*pair),
+            None => unguarded.push((*pair, meets_policy)),
         }
     }
     // A policy that keeps out a stand-in admits the real clients. Without the policies, the stand-in shows the rest of
@@ -155,7 +159,14 @@ fn judge_calls<'c>(
         }
     }
     let judge = CallJudge { indexes: [before, after], reach, narrowing };
-    judged.extend(unguarded.into_iter().map(|pair| (pair, judge.judge(pair))));
+    for (pair, meets_policy) in unguarded {
+        let mut call = judge.judge(pair);
+        if meets_policy && call.effect == Effect::Reroutes {
+            (call.effect, call.why) =
+                (Effect::Unknown, "it leads to another backend, which admits only certain clients");
+        }
+        judged.push((pair, call));
+    }
     judged
 }
 

@@ -93,9 +93,13 @@ pub(crate) fn deploy(
             index.apply(NOW, &service);
         }
     }
+    for service in GatewayDeployment::update_services_for_sets(index) {
+        remove_replaced(index, &HashSet::new(), std::slice::from_ref(&service));
+        index.apply(NOW, &service);
+    }
     report.has_control_plane = index.has_control_plane();
     if !has_mesh {
-        report.doubts_strict = objects.iter().any(|object| object.group().ends_with("istio.io"));
+        report.doubts_strict = objects.iter().any(|object| object.fact_kind() == Some(Kind::VirtualService));
         assume_mesh(index, replaced.iter().map(|(namespace, _)| namespace).collect(), istio, report);
         let gateways = assume_gateways(index, &workloads, report);
         workloads.extend(gateways);

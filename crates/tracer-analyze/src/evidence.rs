@@ -28,7 +28,7 @@ pub(crate) struct Evidence<'e> {
     pub(crate) settings: &'e [Settings<'e>],
     /// For each workload of `chart`.
     pub(crate) members: Vec<Vec<Member<'e>>>,
-    /// The namespaces that the manifests create. They are taken to have all Services of these namespaces.
+    /// The namespaces that the manifests create, without an operator's object. The manifests have all of their Services.
     pub(crate) namespaces: HashSet<&'e str>,
     /// The namespace and the name of each workload whose replicas an autoscaler sets.
     pub(crate) autoscaled: HashSet<(&'e str, &'e str)>,
@@ -96,6 +96,9 @@ impl<'e> Evidence<'e> {
             namespaces.extend((object.kind() == "Namespace").then(|| object.name()));
             let scaled = object.value["spec"]["scaleTargetRef"]["name"].as_str();
             autoscaled.extend(scaled.map(|name| (object.namespace(), name)));
+        }
+        for object in chart.objects.iter().filter(|object| !crate::input::is_understood(object)) {
+            namespaces.remove(object.namespace());
         }
         Self { chart, index, table, settings, members, namespaces, autoscaled }
     }

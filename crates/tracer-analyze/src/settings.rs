@@ -54,6 +54,8 @@ pub(crate) struct Setting {
     pub(crate) address: Option<Address>,
     /// For a host, the port that its own section or line has for it.
     pub(crate) port: Option<u16>,
+    /// Whether its section has `enabled: false`.
+    pub(crate) is_switched_off: bool,
     /// For an address of nginx, what it sends there.
     pub(crate) request: Option<ProxiedRequest>,
     pub(crate) place: Place,

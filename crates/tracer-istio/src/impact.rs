@@ -25,7 +25,7 @@ mod routes;
 mod strict;
 mod tracked;
 
-pub use access::{AccessLoss, find_access_losses};
+pub use access::{AccessLoss, count_open_rules, find_access_losses};
 pub use change::{ChangedObject, InvalidChange, ObjectAction, is_unsimulated};
 pub use connection::{
     DistinctConnection, Peer, SentBytes, SentKind, UnresolvedPeer, WorkloadPods, restore_ended_pods, restore_replicas,
@@ -284,9 +284,12 @@ impl CallPrediction {
 
     /// Returns the caveats for the fields and values that the facts lack of the objects on the call's path.
     pub fn left_out(&self) -> impl Iterator<Item = &Caveat> {
-        self.caveats
-            .iter()
-            .filter(|caveat| matches!(caveat, Caveat::Field { .. } | Caveat::Unread { .. } | Caveat::Injection(..)))
+        self.caveats.iter().filter(|caveat| {
+            matches!(
+                caveat,
+                Caveat::Field { .. } | Caveat::Unread { .. } | Caveat::Injection(..) | Caveat::UncheckedVersion(_)
+            )
+        })
     }
 
     pub fn from_outcomes(index: &Index, call: &Call, as_of: Ktime, outcomes: &[Outcome]) -> Self {

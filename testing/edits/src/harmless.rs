@@ -34,7 +34,18 @@ pub(crate) const KINDS: &[EditKind] = &[
         let ports = json!([{"name": "tls", "number": 443, "protocol": "TLS"}]);
         add_beside_applications(usage, "ServiceEntry", &json!({"hosts": ["api.added.example"], "ports": ports}))
     }),
-    ("new-application", |usage| usage.platform.applications().map(add_application).collect()),
+    ("new-application", |usage| {
+        // A policy for the egress of a whole namespace would cut the new pods off from istiod.
+        let isolates =
+            |policy: &&Manifest| policy.mentions("Egress") && policy["spec"]["podSelector"]["matchLabels"].is_null();
+        let closed: Vec<&str> = usage.platform.all("NetworkPolicy").filter(isolates).map(Manifest::namespace).collect();
+        usage
+            .platform
+            .applications()
+            .filter(|beside| !closed.contains(&beside.namespace()))
+            .map(add_application)
+            .collect()
+    }),
     ("new-service", |usage| usage.services.iter().filter_map(copy_service).collect()),
     ("new-port", |usage| usage.services.iter().filter_map(|live| add_port(usage, live)).collect()),
     ("target-port-by-name", |usage| usage.services.iter().filter_map(name_target_port).collect()),

@@ -75,11 +75,7 @@ impl<'l> SarifLog<'l> {
         };
         let calls: String = calls.iter().take(MAX_LISTED).map(describe).collect();
         let patches = changes.iter().take(MAX_LISTED).flat_map(|change| ["\n\n", &change.object, ":\n", &change.patch]);
-        let more = if changes.len() > MAX_LISTED {
-            "\nThe text and the JSON of the command have further patches."
-        } else {
-            ""
-        };
+        let more = if changes.len() > MAX_LISTED { "\nThe JSON of the command has further patches." } else { "" };
         let text = format!("{message}{calls}\n{explanation}\nTo do: {remedy}{}{more}", patches.collect::<String>());
         self.add(rule, *severity, Some(place), about, &text);
         for other in others {

@@ -8,14 +8,14 @@ mod settings;
 use std::process::Command;
 
 #[derive(Debug)]
-pub struct GuardRun {
-    pub status: i32,
-    pub stdout: String,
-    pub stderr: String,
+pub(crate) struct GuardRun {
+    pub(crate) status: i32,
+    pub(crate) stdout: String,
+    pub(crate) stderr: String,
 }
 
 /// Runs the program in a folder with these files.
-pub fn run(files: &[(&str, &str)], args: &[&str]) -> GuardRun {
+pub(crate) fn run(files: &[(&str, &str)], args: &[&str]) -> GuardRun {
     let folder = tempfile::tempdir().unwrap();
     for (name, text) in files {
         std::fs::write(folder.path().join(name), text).unwrap();
@@ -29,7 +29,7 @@ pub fn run(files: &[(&str, &str)], args: &[&str]) -> GuardRun {
 impl GuardRun {
     /// Asserts the exit status, and the texts that the output has and lacks. Line breaks count as spaces.
     #[track_caller]
-    pub fn expect(&self, status: i32, has: &[&str], lacks: &[&str]) {
+    pub(crate) fn expect(&self, status: i32, has: &[&str], lacks: &[&str]) {
         let output = format!("{}{}", self.stdout, self.stderr);
         let words = output.split_whitespace().collect::<Vec<_>>().join(" ");
         assert_eq!(self.status, status, "{output}");

@@ -24,14 +24,20 @@ pub(super) struct DestinationJudge<'j> {
     services: HashMap<&'j str, Vec<Name>>,
     /// The namespaces with an object from which an operator may make Services, pods or rules.
     operated: HashSet<Name>,
+    /// The hosts to which the routes of the manifests lead.
+    routed: HashSet<Name>,
     has_mesh: bool,
 }
 
 impl<'j> DestinationJudge<'j> {
     pub(super) fn new(chart: &'j Chart<'j>, index: &'j Index, has_mesh: bool) -> Self {
         let (mut services, mut operated) = (HashMap::<_, Vec<_>>::new(), HashSet::new());
+        let (check, mut routed) = (DestinationCheck::new(index, NOW), HashSet::new());
         for object in chart.objects {
-            if object.fact_kind() == Some(Kind::Service) {
+            if let Some(kind) = object.fact_kind().filter(|kind| kind.is_route()) {
+                let key = ObjectKey { namespace: object.namespace().into(), name: object.name().into() };
+                routed.extend(check.list_destinations(kind, &key).into_iter().map(|to| to.host));
+            } else if object.fact_kind() == Some(Kind::Service) {
                 services.entry(object.namespace()).or_default().push(tracer_text::object_name(object.name()));
             } else if !is_understood(object) {
                 operated.insert(
@@ -39,7 +45,7 @@ impl<'j> DestinationJudge<'j> {
                 );
             }
         }
-        Self { chart, index, check: DestinationCheck::new(index, NOW), services, operated, has_mesh }
+        Self { chart, index, check, services, operated, routed, has_mesh }
     }
 
     /// Returns whether one of the destinations fails, whatever other manifests have.
@@ -51,9 +57,6 @@ impl<'j> DestinationJudge<'j> {
         let (DestinationFault::Service(host) | DestinationFault::PodsOfSubset(host, _)) = fault else { return true };
         let [name, namespace, ..] = host.split('.').collect::<Vec<_>>()[..] else { return false };
         let names = self.services.get(namespace).map_or(&[][..], Vec::as_slice);
-        if matches!(fault, DestinationFault::PodsOfSubset(..)) {
-            return !self.operated.contains(namespace);
-        }
         // Manifests that create a namespace have all of its Services.
         let is_whole = || {
             !names.is_empty()
@@ -61,7 +64,13 @@ impl<'j> DestinationJudge<'j> {
                 && self.chart.find("Namespace", "", namespace).is_some()
                 && *host == self.index.domain().resolve_short_name(name, namespace)
         };
-        self.has_mesh || is_whole() || find_similar(name, names.iter().take(MAX_COMPARED)).is_some()
+        let is_unrouted =
+            |name: &&Name| !self.routed.contains(&self.index.domain().resolve_short_name(name, namespace));
+        let is_misspelt = || {
+            matches!(fault, DestinationFault::Service(_))
+                && find_similar(name, names.iter().take(MAX_COMPARED).filter(is_unrouted)).is_some()
+        };
+        self.has_mesh || is_whole() || is_misspelt()
     }
 
     /// Adds a finding for each failing destination of a route.

@@ -103,11 +103,14 @@ pub(super) fn find_calls(evidence: &Evidence<'_>, report: &mut AnalysisReport) -
             }
         }
         // The surest mention of an address stands for the others.
-        searches.sort_by_key(|search| (search.is_shared, search.weigh_mention()));
+        searches.sort_by_key(|search| (search.setting.is_switched_off, search.is_shared, search.weigh_mention()));
         let is_operator = operators.contains(&(&**workload.namespace(), &*workload.pods[0].template.service_account));
         for (search, mut call) in follow_names(&searches, report) {
             if is_operator && call.server != workload.name && always_fails(index, &call) {
                 add_doubt(&mut call, "It can create workloads or routes, so it may only pass the host on to them.");
+            }
+            if search.setting.is_switched_off {
+                add_doubt(&mut call, "Its section has `enabled: false`.");
             }
             if search.is_shared && !search.is_known_use() {
                 let NameSearch { setting, address, .. } = *search;

@@ -142,9 +142,9 @@ pub(super) fn find_calls(evidence: &Evidence<'_>, report: &mut AnalysisReport) -
             destinations.report_faults(*kind, key, &Place::new(*at, "/spec"), report);
         }
     }
-    inexact.extend(
-        in_mesh.inexact.into_iter().filter(|route| report.seen.is_some() && objects.find_field(route).is_some()),
-    );
+    for route in in_mesh.inexact.iter().filter(|route| objects.find_field(route).is_some()) {
+        report.add_note("no client or request is known, so only the destinations are checked, of", &route.to_string());
+    }
     report.add_listed_gaps(
         &Gap::new(GapKind::OpenOutcome, "no request can be derived for the conditions of")
             .with_remedy("describe such a request to `explain`"),
@@ -269,7 +269,8 @@ fn report_orphans(
                 "Make the Gateway select the pods of a gateway, or deploy one.",
             ),
             OrphanFault::UnknownGateway { namesake } => (
-                knows(*kind) || namesake.is_some() && key.namespace == object.key.namespace,
+                knows(*kind)
+                    || !index.is_withheld(*kind) && namesake.is_some() && key.namespace == object.key.namespace,
                 Cause::RouteNotBound,
                 "Name an existing Gateway, with its namespace.",
             ),

@@ -3,7 +3,7 @@
 use super::changes::{ChangeReach, ChangeRole};
 use crate::NOW;
 use crate::baseline::{CallKey, SeenCall, SeenWay};
-use crate::call::{ASSUMED_GATEWAY, is_denial};
+use crate::call::{ASSUMED_GATEWAY, BY_IP, is_denial};
 use crate::subject::{Subject, identify_caveat, name_workload};
 use std::collections::HashSet;
 use tracer_api::{ObjectName, Severity};
@@ -14,7 +14,7 @@ use tracer_istio::mesh::facts::{Kind, ObjectKey};
 use tracer_istio::mesh::hosts::list_patterns;
 use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::net::Endpoint;
-use tracer_istio::verdict::{Cause, Class, Reason, Verdict};
+use tracer_istio::verdict::{Cause, Class, Reason, Security, Verdict};
 use tracer_istio::walk::outcome::{Call, CallSource, Caveat};
 
 const NOT_SHOWN: &str = "it can fail, but the manifests do not show that it is made like this";
@@ -84,13 +84,20 @@ impl CallJudge<'_> {
         });
         judged.subjects = self.find_subjects(pair, &judged.verdicts);
         let is_kept_out = call.has_unknown_clients && judged.verdicts[1].as_ref().is_some_and(is_denied);
+        let was_served = |way: &SeenWay| {
+            repeat_call([after, before], &way.call)
+                .is_some_and(|call| !always_fails(&CallPrediction::new(before, &call, NOW).verdict))
+        };
         (judged.effect, judged.why) = match (old.and_then(|old| old.severity), new.and_then(|new| new.severity)) {
             (Some(Severity::Error), Some(Severity::Error)) => (Effect::None, ""),
             (Some(Severity::Error), None) => (if new.is_some() { Effect::Mends } else { Effect::None }, ""),
             (_, Some(Severity::Error)) if call.ways.is_empty() => (Effect::Breaks, "the address leads to no pod"),
             (_, Some(Severity::Error)) => (Effect::Breaks, if old.is_none() { "the call is new" } else { "" }),
             // A new route behind a policy is for the clients that it admits.
-            (None, Some(_)) if judged.effect > Effect::Unknown && !(old.is_none() && is_kept_out) => {
+            (None, Some(_))
+                if judged.effect > Effect::Unknown
+                    && !(old.is_none() && is_kept_out && !call.ways.iter().any(was_served)) =>
+            {
                 (Effect::Unknown, NOT_SHOWN)
             }
             _ => (judged.effect, judged.why),
@@ -102,12 +109,15 @@ impl CallJudge<'_> {
     fn compare_ways(&self, pair: CallPair<'_>, old: &SeenCall) -> Option<JudgedCall> {
         let [before, after] = self.indexes;
         let new_ways = pair.new.map_or(&[][..], |new| &new.ways);
-        let mut all = Vec::new();
+        // The clients of a Service remain if its pods leave the mesh.
+        let (mut all, is_withdrawn) = (Vec::new(), old.has_unknown_clients && pair.new.is_none());
         for way in &old.ways {
             let same = new_ways.iter().find(|new| (&new.route, new.wire) == (&way.route, way.wire));
             let call = match same {
                 Some(same) => Some(same.call.clone()),
-                None if old.outlives_evidence => self.repeat_call(&way.call),
+                None if old.outlives_evidence || is_withdrawn && way.route.1 != BY_IP => {
+                    repeat_call(self.indexes, &way.call)
+                }
                 None => continue,
             };
             let wider = old.wider.iter().map(|head| Some(head.clone()));
@@ -126,34 +136,17 @@ impl CallJudge<'_> {
         let doubts = all.iter_mut().flat_map(|judged| std::mem::take(&mut judged.doubts)).collect();
         let mut worst = JudgedCall { doubts, ..all.into_iter().min_by_key(|judged| judged.effect)? };
         let works = |way: &SeenWay| !always_fails(&CallPrediction::new(after, &way.call, NOW).verdict);
-        let loses_expression =
-            pair.new.is_none_or(|new| new.expressions != old.expressions) && !old.expressions.is_empty();
-        if worst.effect == Effect::Breaks && (!old.is_sure || !old.outlives_evidence && new_ways.iter().any(works)) {
+        let loses_expression = pair.new.map_or(!pair.key.gateway.is_empty(), |new| new.expressions != old.expressions)
+            && !old.expressions.is_empty();
+        if worst.effect == Effect::Breaks
+            && (!old.is_sure || !old.outlives_evidence && (is_withdrawn || new_ways.iter().any(works)))
+        {
             (worst.effect, worst.why) = (Effect::Unknown, NOT_SHOWN);
         } else if worst.effect > Effect::Unknown && loses_expression {
             (worst.effect, worst.why) =
                 (Effect::Unknown, "its route loses a regular expression, whose other requests are not checked");
         }
         Some(worst)
-    }
-
-    /// Returns a call of the earlier render with the addresses of the new one, or `None` if its destination is gone.
-    fn repeat_call(&self, call: &Call) -> Option<Call> {
-        let [before, after] = self.indexes;
-        let ip = match before.address_owner(call.to.ip, NOW) {
-            AddressOwner::Service(service) if service.entry.is_none() => {
-                let address = after.service(&service.key)?.addresses.first()?.addr();
-                if is_assumed(call.to.ip) { address } else { call.to.ip }
-            }
-            // Assumed gateways are numbered.
-            AddressOwner::Pod(pod) if pod.key.name.starts_with(ASSUMED_GATEWAY) => {
-                *after.gateway_pods().find(|new| new.labels == pod.labels)?.ips.first()?
-            }
-            AddressOwner::Pod(pod) => *after.known_pod(&pod.key)?.ips.first()?,
-            _ => call.to.ip,
-        };
-        let has_client = !matches!(&call.from, CallSource::Pod(key) if after.known_pod(key).is_none());
-        has_client.then(|| Call { to: Endpoint::new(ip, call.to.port), ..call.clone() })
     }
 
     fn compare(
@@ -163,6 +156,17 @@ impl CallJudge<'_> {
         (before, after): (CallPrediction, Option<CallPrediction>),
     ) -> JudgedCall {
         let (mut effect, mut why) = match &after {
+            // The simulation takes facts without any Gateway for incomplete.
+            Some(after)
+                if pair.new.is_none()
+                    && !pair.key.gateway.is_empty()
+                    && !always_fails(&before.verdict)
+                    && self.indexes[1].istio_gateways().next().is_none()
+                    && after.gateway_decision().is_none()
+                    && after.verdict.class != Class::Rejected =>
+            {
+                (Effect::Breaks, "its Gateway is gone")
+            }
             Some(after) => self.compare_verdicts(pair, way, &before, after),
             // The comparison of the Services has the calls inside the mesh.
             None if always_fails(&before.verdict) || pair.key.gateway.is_empty() => (Effect::None, ""),
@@ -193,7 +197,7 @@ impl CallJudge<'_> {
         let is_new = |end: &(Reason, _)| list_failures(old).all(|former| former.0 != end.0);
         let has_new_failure = |reason| list_failures(new).filter(is_new).any(|end| end.0 == reason);
         let lacks_pods = has_new_failure(Reason::NoHealthyUpstream) || has_new_failure(Reason::Refused);
-        let is_open = after.caveats().iter().any(|caveat| matches!(caveat, Caveat::Unsimulated(_)));
+        let is_open = after.caveats().iter().any(Caveat::can_prevent_rejection);
         let is_diverted = !before.hosts().is_empty()
             && !after.hosts().iter().any(|host| before.hosts().contains(host))
             && !after.workloads().iter().any(|workload| before.workloads().contains(workload));
@@ -218,7 +222,9 @@ impl CallJudge<'_> {
                 (Effect::Unknown, "its rule is gone, and it now leads to another backend")
             }
             () if old.class == Class::Undetermined || new.class == Class::Undetermined => {
-                let is_same = old.security == new.security
+                let is_same = (old.security == new.security
+                    || new.security == Security::MutualTls
+                    || list_failures(old).next().is_some())
                     && new.candidates.iter().all(|end| end.reason.class() != Class::Undetermined);
                 if is_same || old == new { (Effect::None, "") } else { (Effect::Unknown, OPEN) }
             }
@@ -279,4 +285,22 @@ impl CallJudge<'_> {
         subjects.extend(namespaces.into_iter().map(Subject::Namespace).chain([Subject::Mesh]));
         subjects
     }
+}
+
+/// Returns a call of one render with the addresses of the other, or `None` if its destination is gone.
+fn repeat_call([before, after]: [&Index; 2], call: &Call) -> Option<Call> {
+    let ip = match before.address_owner(call.to.ip, NOW) {
+        AddressOwner::Service(service) if service.entry.is_none() => {
+            let address = after.service(&service.key)?.addresses.first()?.addr();
+            if is_assumed(call.to.ip) { address } else { call.to.ip }
+        }
+        // Assumed gateways are numbered.
+        AddressOwner::Pod(pod) if pod.key.name.starts_with(ASSUMED_GATEWAY) => {
+            *after.gateway_pods().find(|new| new.labels == pod.labels)?.ips.first()?
+        }
+        AddressOwner::Pod(pod) => *after.known_pod(&pod.key)?.ips.first()?,
+        _ => call.to.ip,
+    };
+    let has_client = !matches!(&call.from, CallSource::Pod(key) if after.known_pod(key).is_none());
+    has_client.then(|| Call { to: Endpoint::new(ip, call.to.port), ..call.clone() })
 }

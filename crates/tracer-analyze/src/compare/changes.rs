@@ -1,11 +1,13 @@
 //! The objects that differ between two renders, and the subjects that each of them can reach.
 
-use crate::chart::{items, text};
+use crate::NOW;
+use crate::chart::{describe_object, items, text};
 use crate::input::is_understood;
 use crate::subject::{Subject, name_object, name_workload};
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap, HashSet};
-use tracer_api::ObjectName;
+use tracer_api::{Gap, ObjectName};
+use tracer_istio::gap::GapKind;
 use tracer_istio::impact::ObjectAction;
 use tracer_istio::mesh::facts::{Kind, Labels, ObjectKey};
 use tracer_istio::mesh::index::Index;
@@ -27,6 +29,16 @@ const SELECTORS: [&str; 5] = [
 
 /// The fields of a route's rule that only limit how long and how often a request is tried.
 const PATIENCE: [&str; 4] = ["retries", "retry", "timeout", "timeouts"];
+
+/// The fields whose values no simulation can try, each with its kind and the pointer of its parent or list of parents.
+const UNVERIFIED: [(&str, &str, &[&str]); 2] = [
+    (
+        "RequestAuthentication",
+        "/spec/jwtRules",
+        &["jwksUri", "forwardOriginalToken", "outputClaimToHeaders", "outputPayloadToHeader"],
+    ),
+    ("BackendTLSPolicy", "/spec", &["validation"]),
+];
 
 /// An object that is not the same in both renders.
 pub(crate) struct ObjectDifference<'o> {
@@ -53,7 +65,7 @@ pub(super) enum ChangeRole {
 #[derive(Default)]
 pub(super) struct ChangeReach {
     objects: HashMap<(ChangeRole, Subject), Vec<ObjectName>>,
-    /// The namespaces with a new or changed object from which an operator may make pods.
+    /// The namespaces that lose a workload or a Service, and have a changed object from which an operator may make it.
     operated: HashSet<Name>,
 }
 
@@ -78,6 +90,19 @@ pub(crate) fn list_deleted<'o>(changes: &[ObjectDifference<'o>]) -> Vec<&'o Sour
     changes.iter().filter(|change| change.action == ObjectAction::Deleted).map(|change| change.object).collect()
 }
 
+/// Returns whether `new` differs from `old` only by further items at the ends of lists.
+fn only_gains_items(old: &Value, new: &Value) -> bool {
+    match (old, new) {
+        (Value::Array(old), Value::Array(new)) => {
+            old.len() <= new.len() && old.iter().zip(new).all(|(old, new)| only_gains_items(old, new))
+        }
+        (Value::Object(fields), Value::Object(others)) => {
+            fields.len() == others.len() && fields.iter().all(|(key, old)| only_gains_items(old, &new[key]))
+        }
+        _ => old == new,
+    }
+}
+
 /// Returns an object without the parts that decide no call, such as the label with the version of its chart.
 fn find_substance(object: &SourceObject) -> Value {
     let mut value = object.value.clone();
@@ -92,6 +117,24 @@ fn find_substance(object: &SourceObject) -> Value {
         rules.filter_map(Value::as_object_mut).for_each(|rule| rule.retain(|key, _| !PATIENCE.contains(&&**key)));
     }
     value
+}
+
+impl<'o> ObjectDifference<'o> {
+    /// Returns a gap if the change replaces or removes a value that has worked, and that is not simulated.
+    pub(super) fn find_unverified(&self) -> Option<Gap> {
+        let (_, pointer, fields) = UNVERIFIED.iter().find(|(kind, ..)| *kind == self.object.kind())?;
+        let list = |object: &'o SourceObject, field: &str| -> Vec<&'o Value> {
+            let parents = object.value.pointer(pointer).into_iter().flat_map(|parent| items(parent).chain([parent]));
+            parents.filter_map(|parent| parent.get(field)).filter(|value| **value != false).collect()
+        };
+        let former = self.former?;
+        let field = fields.iter().find(|field| {
+            let kept = list(self.object, field);
+            list(former, field).iter().any(|value| !kept.contains(value))
+        })?;
+        let says = format!("the change of {field} in {} is not simulated", describe_object(self.object));
+        Some(Gap::new(GapKind::Change, says).about([name_object(self.object)]))
+    }
 }
 
 impl ChangeRole {
@@ -130,6 +173,10 @@ impl ChangeReach {
                     name: name.name.clone(),
                 }));
             } else if role != ChangeRole::Other {
+                // A Gateway that only gains hosts or servers takes as little from unknown routes as a new one.
+                let is_wider = object.kind() == "Gateway"
+                    && former.is_some_and(|former| only_gains_items(&former.value["spec"], &object.value["spec"]));
+                let action = if is_wider { ObjectAction::Created } else { action };
                 let index = indexes[usize::from(action != ObjectAction::Deleted)];
                 subjects.extend(find_subjects(object, index, action));
                 subjects.extend(former.into_iter().flat_map(|former| find_subjects(former, indexes[0], action)));
@@ -143,6 +190,11 @@ impl ChangeReach {
                 reach.objects.entry((role, subject)).or_default().push(name.clone());
             }
         }
+        let deleted = list_deleted(changes)
+            .into_iter()
+            .filter(|object| object.kind() == "Service" || derive::find_template_pointer(&object.value).is_some());
+        let vacated: HashSet<&str> = deleted.map(SourceObject::namespace).collect();
+        reach.operated.retain(|namespace| vacated.contains(namespace.as_str()));
         reach
     }
 
@@ -190,12 +242,20 @@ fn find_subjects(object: &SourceObject, index: &Index, action: ObjectAction) -> 
             _ => subjects.extend(unseen(&home).into_iter().chain([Subject::Namespace(home)])),
         }
     }
-    let is_unknown =
-        |subject: &Subject| matches!(subject, Subject::Host(host) if index.services_named(host).is_empty());
+    let lacks_pods = |host: &Name| {
+        index.services_named(host).iter().all(|service| {
+            service.entry.is_none() && service.ports.iter().all(|port| index.endpoints(service, port, NOW).is_empty())
+        })
+    };
+    let is_unknown = |subject: &Subject| matches!(subject, Subject::Host(host) if lacks_pods(host));
     let selector =
         SELECTORS.iter().find_map(|pointer| spec.pointer(pointer)?.as_object().filter(|all| !all.is_empty()));
     match (object.fact_kind(), selector) {
-        (Some(Kind::Service), _) => return vec![host_in(&name, &namespace)],
+        (Some(Kind::Service), _) => {
+            let host = host_in(&name, &namespace);
+            let is_unseen = action != ObjectAction::Created && is_unknown(&host);
+            return unseen(&namespace).into_iter().filter(|_| is_unseen).chain([host]).collect();
+        }
         (Some(Kind::Namespace), _) if action == ObjectAction::Created => return vec![Subject::Unseen(Some(name))],
         (Some(Kind::Namespace), _) => subjects.extend(unseen(&name).into_iter().chain([Subject::Namespace(name)])),
         // The calls that pass a Gateway have it as a subject.

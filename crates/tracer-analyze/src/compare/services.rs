@@ -9,7 +9,7 @@ use crate::subject::{Subject, name_workload};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use tracer_api::{ManifestPlace, ObjectName};
-use tracer_istio::impact::{AccessLoss, Effect};
+use tracer_istio::impact::{AccessLoss, Effect, count_open_rules};
 use tracer_istio::mesh::facts::{Enrolment, Kind, ObjectKey, Pod, PolicyDirection, Transport};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::mesh::registry::{RegistryPort, RegistryService};
@@ -84,12 +84,17 @@ impl ServiceJudge<'_> {
         let of_policies = of_policies.min_by_key(|loss| (!loss.is_total, &loss.workload));
         let of_port = self.find_loss(service, port, &servers);
         let is_gone = of_port.is_some();
-        let (effect, why) = of_port.or_else(|| {
+        let of_access = || {
             let loss = of_policies?;
             let (effect, calls) =
                 if loss.is_total { (Effect::Breaks, "no call any more") } else { (Effect::Unknown, "fewer calls") };
             Some((effect, format!("the policies of {} admit {calls} ({})", loss.workload, describe_policies(loss))))
-        })?;
+        };
+        let (effect, why) = of_port
+            .into_iter()
+            .chain(of_access())
+            .chain(self.find_closed_port(service, port, servers[0]))
+            .min_by_key(|(effect, _)| *effect)?;
         let ObjectKey { namespace, name } = &service.key;
         let place = self.charts.iter().rev().find_map(|chart| {
             let of_service = chart.find("Service", namespace, name).map(|at| Place::new(at, "/spec"));
@@ -108,6 +113,35 @@ impl ServiceJudge<'_> {
             place,
             subjects,
         })
+    }
+
+    /// Compares the rules that can admit a call at the pods behind a port. These change without any change of a policy if
+    /// the Service leads to another port or workload, or if its pods take part in the mesh in another way.
+    fn find_closed_port(
+        &self,
+        service: &RegistryService,
+        port: &RegistryPort,
+        (old, target): PortServer<'_>,
+    ) -> Option<(Effect, String)> {
+        let [before, after] = self.indexes;
+        let service = after.service(&service.key)?;
+        let servers = list_servers(after, service, service.port(port.number)?);
+        let &(new, reached) = servers.iter().find(|(pod, _)| pod.key == old.key).or(servers.first())?;
+        let [had, has] = [count_open_rules(before, old, target, NOW), count_open_rules(after, new, reached, NOW)];
+        let has_moved = (&old.workload, target, &old.enrolment) != (&new.workload, reached, &new.enrolment);
+        let has_fewer = had.iter().zip(has).any(|(had, has)| has.unwrap_or(usize::MAX) < had.unwrap_or(usize::MAX));
+        let (effect, rules) = match (had.contains(&Some(0)), has.contains(&Some(0))) {
+            (false, true) => (Effect::Breaks, "no rule"),
+            (false, false) if has_moved && has_fewer => (Effect::Unknown, "fewer rules"),
+            _ => return None,
+        };
+        Some((
+            effect,
+            format!(
+                "the policies of {} have {rules} that can admit a call to its port {reached}",
+                describe_workload(new)
+            ),
+        ))
     }
 
     /// `servers` has those of the earlier render, and is not empty.

@@ -73,7 +73,8 @@ pub(super) fn is_data_value(keys: &[&str], value: &str) -> bool {
     let mut keys = keys.iter().rev().map(|key| tracer_text::phrase(key).to_ascii_lowercase());
     let (key, section) = (keys.next().unwrap_or_default(), keys.next().unwrap_or_default());
     let ends_with = |key: &str, ends: &[&str]| ends.iter().any(|end| key.ends_with(end));
-    ends_with(&key, &PATTERN_KEYS)
+    let is_url = value.contains("://") && !key.contains("regex") && !value.trim().contains([' ', '{', '*', '(', '\\']);
+    ends_with(&key, &PATTERN_KEYS) && !is_url
         || ends_with(&key, &TEXT_KEYS) && value.trim().contains(char::is_whitespace)
         || ends_with(&section, &LABEL_SECTIONS) && !HOST_KEYS.iter().any(|part| key.contains(part))
 }

@@ -6,7 +6,7 @@ use super::data::remove_matchers;
 use super::{ProxiedRequest, Setting, SettingKey, SettingOrigin};
 use crate::address::{Address, UNKNOWN};
 use crate::chart::Place;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use tracer_apps::{Applications, normalize_key};
 
@@ -29,12 +29,24 @@ pub(super) struct WordReader<'t> {
     /// The number of each open section, and the length of `prefix` before it.
     open: Vec<(usize, usize)>,
     sections: usize,
+    /// The sections with `enabled: false`.
+    switched_off: HashSet<usize>,
 }
 
 impl<'t> WordReader<'t> {
     pub(super) fn new(table: &'t Applications) -> Self {
-        let (values, key, prefix, open) = Default::default();
-        Self { table, values, container: 0, origin: SettingOrigin::Container, key, prefix, open, sections: 0 }
+        let (values, key, prefix, open, switched_off) = Default::default();
+        Self {
+            table,
+            values,
+            container: 0,
+            origin: SettingOrigin::Container,
+            key,
+            prefix,
+            open,
+            sections: 0,
+            switched_off,
+        }
     }
 
     /// Returns the first of `count` unused numbers of sections.
@@ -98,6 +110,9 @@ impl<'t> WordReader<'t> {
     /// `part` is the word with the separator behind it.
     fn read_word(&mut self, word: &str, part: &str, place: &Place) {
         let (is_key, is_listed) = (word.ends_with(':') || part.ends_with('='), part.ends_with(','));
+        if word == "false" && self.key.name == "enabled" && self.key.path != "enabled" {
+            self.switched_off.extend(self.open.last().map(|(section, _)| *section));
+        }
         let address = Address::parse(word);
         let is_unmistakable = address.as_ref().is_some_and(Address::is_unmistakable);
         let is_host = || !is_key && HOST_KEYS.iter().any(|part| self.key.name.contains(part));
@@ -134,8 +149,17 @@ impl<'t> WordReader<'t> {
         place: &Place,
     ) {
         let (word, place) = (tracer_text::message(word).into_owned(), place.clone());
-        let setting =
-            Setting { key, word, address, port: None, request, place, container: self.container, origin: self.origin };
+        let setting = Setting {
+            key,
+            word,
+            address,
+            port: None,
+            is_switched_off: false,
+            request,
+            place,
+            container: self.container,
+            origin: self.origin,
+        };
         self.values.push((setting, self.open.last().map_or(0, |(section, _)| *section)));
     }
 
@@ -155,7 +179,15 @@ impl<'t> WordReader<'t> {
             [Some(&setting.place), None].into_iter().find_map(|line| *ports.get(&(*section, line, stem))?)
         };
         let found: Vec<Option<u16>> = self.values.iter().map(find_port).collect();
-        self.values.into_iter().zip(found).map(|((setting, _), port)| Setting { port, ..setting }).collect()
+        self.values
+            .into_iter()
+            .zip(found)
+            .map(|((setting, section), port)| Setting {
+                port,
+                is_switched_off: self.switched_off.contains(&section),
+                ..setting
+            })
+            .collect()
     }
 }
 

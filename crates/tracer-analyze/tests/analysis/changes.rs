@@ -1,6 +1,6 @@
 //! Which edits of a small platform pass, which break it, and which findings about it are errors.
 
-use crate::manifests::with_options;
+use crate::manifests::{analyze, config, object, service, with_options, workload};
 use tracer_api::{RenderImpact, Severity};
 use tracer_objects::{FactsLocation, SourceObjects};
 
@@ -111,6 +111,7 @@ fn a_harmless_edit_passes_also_beside_unknown_objects() {
                 "principals: [cluster.local/ns/shop/sa/web, cluster.local/ns/batch/sa/job] => namespaces: [shop, batch]",
                 "AuthorizationPolicy shop/stock => AuthorizationPolicy shop/renamed",
                 "+AuthorizationPolicy shop/more {selector: {matchLabels: {app: stock}}, rules: [{to: [{operation: {paths: [/ping]}}]}]}",
+                "+AuthorizationPolicy shop/not {selector: {matchLabels: {app: stock}}, action: DENY, rules: [{from: [{source: {namespaces: [guests]}}]}]}",
                 "+AuthorizationPolicy elsewhere/none {}",
                 "+NetworkPolicy shop/cart {podSelector: {matchLabels: {app: cart}}}",
                 "ingress: [ => ingress: [{ports: [{port: 1234}]}, ",
@@ -138,6 +139,8 @@ fn a_sure_break_needs_no_known_client() {
             "{selector: {app: stock} => {selector: {app: stokc}",
             "-Service shop/stock",
             "-Deployment shop/stock",
+            "{selector: {app: stock} => {selector: {app: stokc}; +Database shop/other {}",
+            "mode: STRICT => mode: DISABLE",
             "port: 90, => port: 91,",
             "targetPort: 9000 => targetPort: 9001",
             "targetPort: 9000 => targetPort: missing",
@@ -172,6 +175,7 @@ fn an_edit_that_may_break_unknown_clients_is_a_gap() {
             "+RequestAuthentication shop/token {selector: {matchLabels: {app: stock}}, jwtRules: [{issuer: me}]}",
             "-Deployment shop/stock; +Database shop/stock {}",
             "-Deployment shop/stock; -Service shop/stock; -VirtualService shop/stock",
+            "+AuthorizationPolicy shop/not {selector: {matchLabels: {app: stock}}, action: DENY, rules: [{from: [{source: {namespaces: [batch]}}]}]}",
             "app: edge => app: other",
         ],
     );
@@ -195,6 +199,29 @@ fn a_gap_fails_only_the_change_that_reaches_its_subject() {
         });
         assert_eq!(gaps.collect::<Vec<_>>().join(", "), expected, "{edits}");
     }
+}
+
+#[test]
+fn a_policy_must_follow_a_port_that_moves() {
+    let moved = "containerPort: 9000 => containerPort: 9001; targetPort: 9000 => targetPort: 9001";
+    for (policy, follow) in [
+        ("ingress: [{ => ingress: [{ports: [{port: 9000}], ", "{port: 9000 => {port: 9001"),
+        ("rules: [{ => rules: [{to: [{operation: {ports: ['9000']}}], ", "'9000' => '9001'"),
+    ] {
+        let base = edit(PLATFORM, policy);
+        assert_conclusion(&base, "problems", &[moved]);
+        assert_conclusion(&base, "incomplete", &[&format!("{moved}; {follow}")]);
+    }
+}
+
+#[test]
+fn other_keys_for_tokens_are_a_gap_and_a_further_audience_is_none() {
+    let base = edit(
+        PLATFORM,
+        "+RequestAuthentication shop/token {jwtRules: [{issuer: me, audiences: [a], jwksUri: 'https://me.example/keys'}]}",
+    );
+    assert_conclusion(&base, "clear", &["[a] => [a, b]"]);
+    assert_conclusion(&base, "incomplete", &["[a] => [b]", "/keys => /kyes"]);
 }
 
 #[test]
@@ -231,7 +258,8 @@ fn an_error_needs_a_sure_call_and_a_sure_failure() {
     let cases = [
         ("web:1 => web:2", None),
         ("-DestinationRule shop/stock", Some(Severity::Error)),
-        ("labels: {version: v1} => labels: {version: v2}", Some(Severity::Error)),
+        ("labels: {version: v1} => labels: {version: v2}", Some(Severity::Hint)),
+        ("labels: {version: v1} => labels: {version: v2}; +Namespace /shop {}", Some(Severity::Error)),
         ("{host: web} => {host: wbe}", Some(Severity::Error)),
         ("{host: web} => {host: elsewhere}", Some(Severity::Hint)),
         ("{host: web} => {host: elsewhere}; +Namespace /shop {}", Some(Severity::Error)),
@@ -264,4 +292,24 @@ fn an_error_needs_a_sure_call_and_a_sure_failure() {
     });
     let wrong: String = wrong.collect();
     assert!(wrong.is_empty(), "{wrong}");
+}
+
+#[test]
+fn an_address_of_a_feature_that_is_off_is_a_hint() {
+    for (is_enabled, expected) in [(true, Severity::Error), (false, Severity::Hint)] {
+        let file = format!(
+            "links:\n  board:\n    enabled: {is_enabled}\n    url: http://web:80\n  other:\n    enabled: false\n"
+        );
+        let mut web = workload("web", 1, "image: web");
+        web["spec"]["template"]["spec"]["containers"][0]["volumeMounts"] = serde_json::json!([]);
+        let policy = object("security.istio.io/v1", "AuthorizationPolicy", "none", "{}");
+        let objects = [
+            workload("cart", 1, "image: cart"),
+            web,
+            service("web", "{name: http, port: 80}"),
+            config(&[("app.yaml", &file)]),
+            policy,
+        ];
+        assert_eq!(analyze(&objects).findings[0].severity, expected);
+    }
 }

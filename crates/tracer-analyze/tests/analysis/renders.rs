@@ -61,7 +61,7 @@ fn names_each_call_that_changes() {
         (with(&[service("web", "{name: http, port: 8080}")]), "problems, breaks cart -> web:80"),
         (with(&[service("web", "{name: http, port: 80, targetPort: 81}")]), "incomplete, unknown cart -> web:80"),
         (without("Service", "web"), "problems, breaks cart -> web:80"),
-        (without("StatefulSet", "web"), "incomplete, unknown cart -> web:80"),
+        (without("StatefulSet", "web"), "problems, breaks cart -> web:80"),
         (without("StatefulSet", "cart"), "clear"),
         (with(&[service("db", "{name: http, port: 7000}")]), "incomplete, unknown cart -> db:7000"),
         (with(&[istio("AuthorizationPolicy", &format!("{{{of_web}}}"))]), "problems, breaks cart -> web:80"),
@@ -146,7 +146,7 @@ fn follows_the_ports_of_a_database() {
     };
     for (port, expected) in [
         ("{name: tcp, port: 5432}", "clear"),
-        ("{port: 5432, targetPort: 5433}", "incomplete, unknown cart -> db:5432"),
+        ("{port: 5432, targetPort: 5433}", "problems, unknown cart -> db:5432"),
         ("{name: http, port: 5432}", "incomplete, unknown cart -> db:5432"),
         ("{port: 5433, targetPort: 5432}", "problems, breaks cart -> db:5432"),
     ] {
@@ -185,7 +185,7 @@ fn a_service_whose_policy_admits_only_unknown_clients_is_not_cleared() {
     let port = Some("{name: http, port: 80}");
     for (new, expected) in [
         (render(port, "one"), "clear"),
-        (render(None, "one"), "incomplete"),
+        (render(None, "one"), "problems"),
         (render(Some("{name: http, port: 80, targetPort: 81}"), "one"), "incomplete"),
         (render(port, "other"), "incomplete"),
     ] {

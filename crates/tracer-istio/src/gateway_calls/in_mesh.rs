@@ -112,7 +112,7 @@ impl<'i> RuleSearch<'i> {
         };
         let ports: Vec<_> = service.ports.iter().filter(is_http).take(MAX_PORTS).collect();
         let Some(first) = ports.first().map(|port| port.number) else { return };
-        let route = find_field(self.index, routes, rule);
+        let route = route_field(self.index, routes, Some(rule), ["", ""]);
         let RequestSample { head, wider, is_exact, expressions } = build_request(Some(matched));
         let client = self.find_client(routed, first, (&matched.source_labels, matched.source_namespace.as_ref()));
         let Some(scope) = client.filter(|_| is_exact && matched.scheme.is_none()) else {
@@ -178,15 +178,5 @@ impl<'i> RuleSearch<'i> {
             }
             Enrolment::Gateway | Enrolment::None => false,
         })
-    }
-}
-
-/// Returns the field of a rule. The routes of the Gateway API for one Service are merged, and a rule's name has its object.
-fn find_field(index: &Index, routes: &HostRoutes, rule: &HttpRoute) -> ObjectField {
-    let field = route_field(index, routes, Some(rule), ["", ""]);
-    let owner = rule.name.rsplit_once('.').and_then(|(object, _)| object.split_once('.'));
-    match routes.objects().find(|(_, key)| owner == Some((&key.namespace, &key.name))) {
-        Some((kind, key)) => ObjectField::new(kind, key, field.path),
-        None => field,
     }
 }

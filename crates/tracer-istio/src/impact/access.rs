@@ -3,16 +3,19 @@
 
 mod cover;
 
+use super::reach::STATUS_PORTS;
 use crate::mesh::facts::{
-    Attribute, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Enrolment, Kind, NetworkPeer,
-    NetworkPolicy, NetworkRule, ObjectKey, Pod, PolicyDirection, PolicyTarget, RequestAuthentication,
+    Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Enrolment, JwtRule, Kind,
+    MtlsMode, NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, ObjectKey, Pod, PolicyDirection, PolicyTarget,
+    PortSelection, RequestAuthentication,
 };
 use crate::mesh::gateway::find_gateway_policies;
 use crate::mesh::index::Index;
+use crate::mesh::peer_authentication::pod_mtls_mode;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::waypoint::{find_pod_waypoint, find_service_waypoint};
-use crate::net::Ktime;
-use cover::{covers_access, covers_connections};
+use crate::net::{HBONE_PORT, Ktime};
+use cover::{NamedClient, can_be_same, covers_access, covers_connections, list_clients};
 use rustc_hash::{FxHashMap as HashMap, FxHashSet as HashSet};
 
 /// Calls of one workload, or to it, that its policies admitted and may no longer admit.
@@ -47,8 +50,11 @@ pub fn find_access_losses(before: &Index, after: &Index, as_of: Ktime) -> Vec<Ac
             .entry((&old.key.namespace, scopes.map(|scope| scope.sidecar.map(|sidecar| &sidecar.key))))
             .or_insert_with(|| compare_imports(scopes));
         let found = [
-            (PolicyDirection::Ingress, compare_proxy(&scopes.map(find_own_policies))),
-            (PolicyDirection::Ingress, compare_proxy(&scopes.map(find_waypoint_policies)).map(|(_, all)| (false, all))),
+            (PolicyDirection::Ingress, compare_proxy(before, &scopes.map(find_own_policies))),
+            (
+                PolicyDirection::Ingress,
+                compare_proxy(before, &scopes.map(find_waypoint_policies)).map(|(_, all)| (false, all)),
+            ),
             (PolicyDirection::Ingress, compare_network(scopes, PolicyDirection::Ingress)),
             (PolicyDirection::Egress, compare_network(scopes, PolicyDirection::Egress)),
             (PolicyDirection::Egress, of_sidecar.clone().filter(|_| matches!(*new.enrolment, Enrolment::Sidecar(_)))),
@@ -64,6 +70,53 @@ pub fn find_access_losses(before: &Index, after: &Index, as_of: Ktime) -> Vec<Ac
     }
     losses.sort_by(|one, other| one.workload.cmp(&other.workload));
     losses
+}
+
+/// Returns how many ALLOW rules, and how many rules of NetworkPolicies, can admit a call to a port of a pod. `None` means
+/// that no such policy applies.
+pub fn count_open_rules(index: &Index, pod: &Pod, port: u16, as_of: Ktime) -> [Option<usize>; 2] {
+    let is_ambient = matches!(*pod.enrolment, Enrolment::Ambient(_));
+    let lacks_identity =
+        !is_ambient && pod_mtls_mode(index, pod, port).is_some_and(|found| found.mode == MtlsMode::Disable);
+    let can_match = |condition: &AttributeMatch| match condition.attribute {
+        ref attribute if is_ambient && attribute.is_http_only() => false,
+        _ if condition.values.is_empty() => true,
+        Attribute::DestinationPort => condition.values.iter().any(|value| value.parse() == Ok(port)),
+        Attribute::SourcePrincipal | Attribute::SourceNamespace | Attribute::SourceServiceAccount => !lacks_identity,
+        _ => true,
+    };
+    let is_open = |rule: &&&AuthorizationRule| {
+        rule.when.iter().all(can_match)
+            && [&rule.from, &rule.to]
+                .iter()
+                .all(|any| any.is_empty() || any.iter().any(|all| all.iter().all(can_match)))
+    };
+    let is_excluded =
+        matches!(&*pod.enrolment, Enrolment::Sidecar(proxy) if proxy.capture.exclude_inbound_ports.contains(&port));
+    // The ports of the proxy itself have no policies.
+    let allowed = list_rules(&find_own_policies(ProxyScope::new(index, pod, as_of)).0, &AuthorizationAction::Allow)
+        .filter(|_| !is_excluded && !STATUS_PORTS.contains(&port));
+    let has_port = |entry: &NetworkPort| match &entry.ports {
+        PortSelection::All => true,
+        PortSelection::Range(first, last) => (first..=last).contains(&&if is_ambient { HBONE_PORT } else { port }),
+        PortSelection::Named(name) => {
+            pod.template.named_ports.iter().any(|named| (&named.name, named.number) == (name, port))
+        }
+    };
+    let policies = index.selecting_policies(pod, PolicyDirection::Ingress);
+    let admitting = policies
+        .iter()
+        .flat_map(|policy| &policy.ingress)
+        .flatten()
+        .filter(|rule| rule.ports.is_empty() || rule.ports.iter().any(has_port));
+    let is_isolated = !policies.is_empty() && !pod.host_network && decide_alone(index, &policies);
+    [allowed.map(|rules| rules.iter().filter(is_open).count()), is_isolated.then(|| admitting.count())]
+}
+
+/// Returns whether the NetworkPolicies are read in full, and no policy of a network plugin can admit more.
+fn decide_alone(index: &Index, policies: &[&NetworkPolicy]) -> bool {
+    Kind::PLUGIN_POLICIES.iter().all(|kind| index.count_objects(*kind) == 0)
+        && policies.iter().all(|policy| !policy.is_partial)
 }
 
 /// Returns the first running pod of each workload.
@@ -113,7 +166,7 @@ fn list_rules<'i>(
     Some(found.flat_map(|policy| &policy.rules).collect())
 }
 
-fn compare_proxy([(old, old_tokens), (new, new_tokens)]: &[ProxyPolicies<'_>; 2]) -> Option<Narrowing> {
+fn compare_proxy(index: &Index, [(old, old_tokens), (new, new_tokens)]: &[ProxyPolicies<'_>; 2]) -> Option<Narrowing> {
     let any = AuthorizationRule::default();
     let is_closed = |policies| {
         list_rules(policies, &AuthorizationAction::Allow).is_some_and(|rules| rules.is_empty())
@@ -124,10 +177,25 @@ fn compare_proxy([(old, old_tokens), (new, new_tokens)]: &[ProxyPolicies<'_>; 2]
     }
     let [allowed, allows] =
         [old, new].map(|all| list_rules(all, &AuthorizationAction::Allow).unwrap_or_else(|| vec![&any]));
+    // A rule for all clients is no evidence that a certain one exists.
+    let was_admitted = |client: &NamedClient<'_>| {
+        let exists = || {
+            client.0 == index.mesh_config(None).root_namespace
+                || index
+                    .known_pods_in(client.0)
+                    .any(|pod| client.1.is_none_or(|account| pod.template.service_account == account))
+        };
+        allowed.iter().any(|rule| {
+            list_clients(rule).map_or_else(exists, |named| named.iter().any(|other| can_be_same(*other, *client)))
+        })
+    };
     let denies_more = |policy: &&AuthorizationPolicy| {
         let denied = list_rules(old, &policy.action).unwrap_or_default();
         !matches!(policy.action, AuthorizationAction::Allow | AuthorizationAction::Audit)
-            && policy.rules.iter().any(|rule| !covers_access(&denied, rule))
+            && policy.rules.iter().any(|rule| {
+                !covers_access(&denied, rule)
+                    && list_clients(rule).is_none_or(|clients| clients.iter().any(was_admitted))
+            })
     };
     // A login service may add what a later check needs.
     let loses_service = |policy: &&AuthorizationPolicy| {
@@ -145,7 +213,12 @@ fn compare_proxy([(old, old_tokens), (new, new_tokens)]: &[ProxyPolicies<'_>; 2]
     // Without any rule, a proxy passes every token on.
     let [accepted, accepts] =
         [old_tokens, new_tokens].map(|all| all.iter().flat_map(|policy| &policy.rules).collect::<Vec<_>>());
-    if accepted.iter().any(|rule| !accepts.contains(rule))
+    let covers = |wide: &JwtRule, narrow: &JwtRule| {
+        *wide == JwtRule { audiences: wide.audiences.clone(), ..narrow.clone() }
+            && (wide.audiences.is_empty()
+                || !narrow.audiences.is_empty() && narrow.audiences.iter().all(|name| wide.audiences.contains(name)))
+    };
+    if accepted.iter().any(|rule| !accepts.iter().any(|wide| covers(wide, rule)))
         || accepts.iter().any(|rule| accepted.is_empty() || rule.is_required && !accepted.contains(rule))
     {
         policies.extend(
@@ -171,8 +244,7 @@ fn compare_network(scopes: ScopePair<'_>, direction: PolicyDirection) -> Option<
         rules.chain(policies.is_empty().then_some(&any)).collect::<Vec<_>>()
     });
     admitted.iter().find(|rule| !covers_connections(&admits, rule))?;
-    let has_other_policies = Kind::PLUGIN_POLICIES.iter().any(|kind| scopes[1].index.count_objects(*kind) > 0);
-    let is_total = admits.is_empty() && !has_other_policies && new.iter().all(|policy| !policy.is_partial);
+    let is_total = admits.is_empty() && decide_alone(scopes[1].index, &new);
     conclude(is_total, list_different(&old, &new).map(|policy| (Kind::NetworkPolicy, policy.key.clone())).collect())
 }
 

@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 use std::fmt;
 
 /// The ports on which the proxy of a pod serves its metrics and its health.
-const STATUS_PORTS: [u16; 3] = [15020, 15021, 15090];
+pub(super) const STATUS_PORTS: [u16; 3] = [15020, 15021, 15090];
 
 /// The destinations of all outcomes of one call.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]

@@ -8,7 +8,7 @@ const CHECK_EFFECT: &str = "Check that this is intended. --fail-on chooses the e
 const FOLLOW_RESULT: &str = "The result names the objects, and what to change.";
 
 /// The rules that are neither a reason nor a gap, with a description and help. Other checks share one text.
-const RULES: [(&str, &str, &str); 8] = [
+const RULES: [(&str, &str, &str); 9] = [
     ("breaks", "A call fails after the change.", FOLLOW_RESULT),
     ("unknown", "The effect of the change on a call cannot be predicted.", "Try the call before you rely on it."),
     ("decrypts", "A call loses mutual TLS.", CHECK_EFFECT),
@@ -16,6 +16,7 @@ const RULES: [(&str, &str, &str); 8] = [
     ("mends", "A call that failed gets through after the change.", CHECK_EFFECT),
     ("reroutes", "A call takes another route, or reaches another destination.", CHECK_EFFECT),
     ("input", "The API server would refuse or drop a field, or the field exceeds a limit.", FOLLOW_RESULT),
+    ("injection", "A pod needs the injector, but is not injected.", FOLLOW_RESULT),
     ("waypoint", "Policies are attached to a waypoint that the clients bypass.", FOLLOW_RESULT),
 ];
 

@@ -91,3 +91,30 @@ fn covers_port(wide: &NetworkPort, narrow: &NetworkPort) -> bool {
             (one, other) => one == other,
         }
 }
+
+/// The namespace of a client, and its service account. `None` stands for all accounts.
+pub(super) type NamedClient<'r> = (&'r str, Option<&'r str>);
+
+/// Returns the clients of a rule, unless a source has a wildcard or names none.
+pub(super) fn list_clients(rule: &AuthorizationRule) -> Option<Vec<NamedClient<'_>>> {
+    let mut clients = Vec::new();
+    for source in list_choices(&rule.from) {
+        let named = source?.iter().find(|condition| {
+            matches!(condition.attribute, Attribute::SourceNamespace | Attribute::SourcePrincipal)
+                && !condition.values.is_empty()
+        })?;
+        for value in &named.values {
+            clients.push(match value.split('/').collect::<Vec<_>>()[..] {
+                _ if value.contains('*') => return None,
+                [namespace] => (namespace, None),
+                [_, "ns", namespace, "sa", account] => (namespace, Some(account)),
+                _ => return None,
+            });
+        }
+    }
+    Some(clients)
+}
+
+pub(super) fn can_be_same(one: NamedClient<'_>, other: NamedClient<'_>) -> bool {
+    one.0 == other.0 && one.1.zip(other.1).is_none_or(|(one, other)| one == other)
+}
