@@ -408,8 +408,7 @@ fn micros(duration: Duration) -> u64 {
 pub(crate) fn add_details(explanation: &str, record: &FlowRecord) -> String {
     let details = record.failure.as_ref().map(|failure| &failure.details).filter(|details| !details.is_empty());
     // The general texts name the status of HTTP.
-    let of_proxy =
-        record.failure.as_ref().filter(|failure| failure.written_by.is_some_and(|by| by != Component::Application));
+    let of_proxy = record.failure.as_ref().filter(|failure| failure.written_by != Some(Component::Application));
     let explanation = match of_proxy.and_then(|failure| failure.status.and(failure.grpc_status)) {
         Some(status) => format!("{explanation} The client got this answer as gRPC status {status}."),
         None => explanation.to_owned(),

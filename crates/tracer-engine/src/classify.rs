@@ -422,7 +422,7 @@ impl FlowAnalysis<'_, '_> {
         if classification.is_contradiction() {
             let mut caveats =
                 self.outcomes.iter().flat_map(|outcomes| outcomes.iter()).flat_map(|outcome| &outcome.caveats);
-            let unsimulated = caveats.find(|caveat| matches!(caveat, Caveat::Unsimulated(_)));
+            let unsimulated = caveats.find(|caveat| matches!(caveat, Caveat::Unsimulated(_) | Caveat::Release { .. }));
             classification.evidence.extend(unsimulated.map(|caveat| report::assumed_line(caveat.to_string())));
             if let ([outcomes], true) = (&self.outcomes[..], unpushed_mtls::is_plaintext_reset(&self.evidence)) {
                 let as_of = late_facts::lookup_time(self.index, self.flow);

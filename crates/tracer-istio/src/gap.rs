@@ -86,7 +86,7 @@ gap_kinds! {
 
     UnsimulatedField = "unsimulated-field": NotSimulated "An object sets a field that is not simulated." "make the call, and ask `mesh-tracer why`";
     Extension = "extension": NotSimulated "An EnvoyFilter, WasmPlugin or TrafficExtension changes a proxy on the way." "make the call, and ask `mesh-tracer why`";
-    Unsimulated = "unsimulated": NotSimulated "The call depends on other clusters, a BackendTLSPolicy, proxyless gRPC, DNS, the limits of Envoy, or a ztunnel that is not ready." "make the call, and ask `mesh-tracer why`";
+    Unsimulated = "unsimulated": NotSimulated "The call depends on other clusters, a certificate, proxyless gRPC, DNS, the limits of Envoy, or a ztunnel that is not ready." "make the call, and ask `mesh-tracer why`";
     Gateway = "gateway": NotSimulated "The call reaches a gateway that is another vendor's, or whose configuration or request is unknown." "ask `mesh-tracer explain --kube` about the request, or see `istioctl proxy-config routes` for the pod";
     Proxy = "proxy": NotSimulated "A proxy does not have the configuration that the objects describe." "repair that proxy first";
     Waypoint = "waypoint": NotSimulated "The call depends on the Gateway of a waypoint." "check the Gateway's status and its allowedRoutes";

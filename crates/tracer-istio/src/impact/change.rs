@@ -114,6 +114,8 @@ impl ChangedFacts<'_> {
                 self.changed_namespaces
                     .insert(if kind == Kind::Namespace { &key.name } else { &key.namespace }.clone());
             }
+            // Certificates are not read, so the backend may not fit the new policy.
+            let is_unsimulated = is_unsimulated || kind == Kind::BackendTLSPolicy && self.has_changed(kind, &key);
             self.objects.push(ChangedObject { kind, key, action, is_unsimulated });
         }
         self.rewrite_slices(stale_services);

@@ -269,7 +269,10 @@ pub fn find_caveats<'p>(
     before: &'p CallPrediction,
     after: &'p CallPrediction,
 ) -> Vec<&'p Caveat> {
-    let is_changed = |caveat: &&Caveat| find_caveat_object(caveat).is_some_and(|(kind, key)| has_changed(kind, key));
+    let is_changed = |caveat: &&Caveat| match caveat.without_waypoint() {
+        Caveat::Release { kind, key, .. } => has_changed(*kind, key),
+        other => find_caveat_object(other).is_some_and(|(kind, key)| has_changed(kind, key)),
+    };
     let known_objects: HashSet<_> = before.caveats.iter().filter_map(find_caveat_object).collect();
     let is_new = |caveat: &&Caveat| match find_caveat_object(caveat) {
         Some(object) => !known_objects.contains(&object),

@@ -63,8 +63,11 @@ impl HostRoutes {
 
     /// Returns the object of the Gateway API that one of the merged routes comes from.
     pub(crate) fn find_owner(&self, route: &HttpRoute) -> Option<(Kind, &ObjectKey)> {
-        let name = route.name.split_once('.')?.1.rsplit_once('.')?.0;
-        self.sources.iter().find(|(_, key)| key.name == name).map(|(kind, key)| (*kind, key))
+        let (namespace, name) = route.name.rsplit_once('.')?.0.split_once('.')?;
+        self.sources
+            .iter()
+            .find(|(_, key)| key.name == name && key.namespace == namespace)
+            .map(|(kind, key)| (*kind, key))
     }
 
     /// Returns the HTTP status with which a proxy answers if the Envoy cluster of a route does not exist

@@ -33,7 +33,10 @@ pub(super) fn add_caveats<'a, T: Trace>(
         if *pod.enrolment == Enrolment::None {
             continue;
         }
-        let versions = context.index.revision_of(pod).istiod.version.iter().chain(release::proxy_version(pod));
+        let istiod = &context.index.revision_of(pod).istiod.version;
+        // istiod writes the configuration, also for an older proxy.
+        let proxy = release::proxy_version(pod).filter(|tag| istiod.is_none() || !release::is_too_old(tag));
+        let versions = istiod.iter().chain(proxy);
         for version in versions.filter(|version| !release::is_checked(version)) {
             let caveat = Caveat::UncheckedVersion(version.clone());
             if !path.caveats.iter().any(|known| caveat.repeats(known)) {

@@ -121,6 +121,10 @@ fn resolve(scope: &ProxyScope<'_>, host: &str) -> DnsAnswer {
         | NameAnswer::Unknown => return DnsAnswer::Unknown,
         // The search for a short name goes on outside the cluster.
         NameAnswer::NoAddress(..) if !dns::has_cluster_label(host) => return DnsAnswer::Unknown,
+        // The slices of a pod may be out of date.
+        NameAnswer::NoAddress(..) if dns::ServiceName::parse(host).is_some_and(|name| name.pod.is_some()) => {
+            return DnsAnswer::Unknown;
+        }
         NameAnswer::NoAddress(..) | NameAnswer::NoService(_) => Vec::new(),
     };
     // The proxy asks only for the address families of its own pod (`SelectDNSLookupFamily` in istiod).

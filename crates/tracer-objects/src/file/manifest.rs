@@ -326,6 +326,11 @@ impl Manifests {
                     self.ambiguous_gateways
                         .insert(ObjectKey { namespace: object_name(namespace), name: object_name(name) });
                 }
+                if known == ObjectKind::ConfigMap {
+                    let name =
+                        format!("{}{}", tracer_istio::mesh::facts::SecretName::CONFIG_MAP, object_name(name)).into();
+                    self.deleted_secrets.insert(ObjectKey { namespace: object_name(namespace), name });
+                }
                 if self.delete_fact(known, namespace, name, istio) {
                     return;
                 }

@@ -19,7 +19,7 @@ const PASSIVE_FIELDS: &str = "accesslog accesslogflushinterval accesslogoptions 
 const ANSWER_FIELDS: &str = "responseheaderstoadd responseheaderstoremove responsemutations";
 /// Headers without which a client misreads an answer, or whose change Envoy refuses.
 const VITAL_HEADERS: &str =
-    ":status connection content-encoding content-length grpc-status host transfer-encoding upgrade";
+    ":status connection content-encoding content-length content-type grpc-status host transfer-encoding upgrade";
 /// Fields of a `typed_config` whose content decides.
 const CONTAINERS: &str = "httpprotocoloptions mutations value";
 /// The ends of the type URLs of filters that only count.
@@ -164,7 +164,10 @@ impl<'de> Visitor<'de> for PatchVisitor<'_> {
             }
             ValuePart::Fields => self.content.has_other_fields = true,
             ValuePart::Type => self.content.add_type(text),
-            ValuePart::AnswerHeaders => self.content.has_other_fields |= is_listed(VITAL_HEADERS, text),
+            ValuePart::AnswerHeaders => {
+                self.content.has_other_fields |=
+                    is_listed(VITAL_HEADERS, text) || text.starts_with(':') || text.matches('%').count() % 2 == 1;
+            }
         }
         Ok(())
     }

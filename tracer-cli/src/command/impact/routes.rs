@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use tracer_api::{Coverage, RouteImpact};
 use tracer_istio::gap::GapKind;
 use tracer_istio::impact::{ChangedFacts, ChangedObject, Effect, GatewayState, ObjectAction, RouteChange};
-use tracer_istio::mesh::facts::{Kind, ObjectKey};
+use tracer_istio::mesh::facts::{Kind, ObjectKey, SecretName};
 use tracer_istio::mesh::gateway::find_gateways;
 use tracer_istio::mesh::gateway::orphans::OrphanFault;
 use tracer_istio::mesh::index::Index;
@@ -131,7 +131,12 @@ fn find_doubtful_certificates(
     let describe = |(gateway, secret): &&(_, ObjectKey)| match () {
         () if manifests.secrets.contains_key(secret) => None,
         () if manifests.deleted_secrets.contains(secret) => {
-            Some(format!("the change deletes the Secret {secret}, which is a certificate of {gateway}"))
+            let (kind, name) = secret
+                .name
+                .strip_prefix(SecretName::CONFIG_MAP)
+                .map_or(("Secret", &*secret.name), |name| ("ConfigMap", name));
+            let namespace = &secret.namespace;
+            Some(format!("the change deletes the {kind} {namespace}/{name}, which is a certificate of {gateway}"))
         }
         () if losers.contains(gateway) && !known.contains(secret) => Some(format!(
             "{gateway} changes to the certificate {secret}, which may not exist, because Secrets are not read"
@@ -157,6 +162,11 @@ fn find_missing_facts(index: &Index, has_gateway_objects: bool) -> Option<Change
         }
         () if has_gateway_objects && !index.is_synced(Kind::IstioGateway) => {
             (GapKind::Gateway, "the facts were recorded without Gateways; take the facts from --kube")
+        }
+        () if (index.is_withheld(Kind::ListenerSet) || !index.is_synced(Kind::ListenerSet))
+            && index.gateways().any(|gateway| gateway.set_namespaces.is_some()) =>
+        {
+            (GapKind::Permission, "ListenerSets were not read")
         }
         () => return None,
     };

@@ -246,7 +246,8 @@ fn ends_tls(outcome: &Outcome) -> bool {
 
 /// Returns whether an outcome after the handshake is an error that needs no evidence to be believed.
 fn is_certain_error(outcome: &Outcome) -> bool {
-    let is_doubt = |caveat: &Caveat| matches!(caveat, Caveat::Gap(..) | Caveat::Unsimulated(_) | Caveat::Unread { .. });
+    let is_doubt =
+        |caveat: &Caveat| matches!(caveat, Caveat::Gap(..) | Caveat::Unread { .. }) || caveat.can_prevent_rejection();
     matches!(
         outcome.reason,
         Reason::GatewayUnknownHost | Reason::NoRoute | Reason::NoHealthyUpstream | Reason::AnsweredByRoute
