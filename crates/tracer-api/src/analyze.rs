@@ -1,7 +1,7 @@
 //! The answers of `analyze`, and of `impact --base`, which compares two analyses.
 
 use crate::line::json_line;
-use crate::{Code, Gap, ImpactVerdict, JsonLine, ObjectImpact, ObjectName, PatchedVerdict};
+use crate::{Code, Gap, ImpactVerdict, JsonLine, ManifestPatch, ObjectImpact, ObjectName, PatchedVerdict};
 use serde::{Deserialize, Serialize};
 
 /// The findings about a set of manifests.
@@ -182,6 +182,13 @@ impl DerivedCallImpact {
     /// Returns a text such as `Deployment shop/cart -> web.shop:80`.
     pub fn describe(&self) -> String {
         format!("{} -> {}:{}{}", self.from, self.to, self.port, self.path.as_deref().unwrap_or_default())
+    }
+}
+
+impl ManifestPatch {
+    pub fn into_change(self, object: String, action: &'static str, place: Option<ManifestPlace>) -> ManifestChange {
+        let (patch, lowers_protection) = self.into_texts();
+        ManifestChange { object, action: action.into(), place, patch, lowers_protection }
     }
 }
 

@@ -123,9 +123,15 @@ impl<'o> ObjectDifference<'o> {
     /// Returns a gap if the change replaces or removes a value that has worked, and that is not simulated.
     pub(super) fn find_unverified(&self) -> Option<Gap> {
         let (_, pointer, fields) = UNVERIFIED.iter().find(|(kind, ..)| *kind == self.object.kind())?;
-        let list = |object: &'o SourceObject, field: &str| -> Vec<&'o Value> {
+        let list = |object: &'o SourceObject, field: &str| -> Vec<[&'o Value; 2]> {
             let parents = object.value.pointer(pointer).into_iter().flat_map(|parent| items(parent).chain([parent]));
-            parents.filter_map(|parent| parent.get(field)).filter(|value| **value != false).collect()
+            // Without a `jwksUri`, istiod discovers the keys.
+            let is_used = |[_, value]: &[&Value; 2]| field == "jwksUri" || !value.is_null() && **value != false;
+            parents
+                .filter(|parent| parent.is_object())
+                .map(|parent| [&parent["issuer"], &parent[field]])
+                .filter(is_used)
+                .collect()
         };
         let former = self.former?;
         let field = fields.iter().find(|field| {

@@ -131,6 +131,12 @@ impl ServiceJudge<'_> {
         let has_moved = (&old.workload, target, &old.enrolment) != (&new.workload, reached, &new.enrolment);
         let has_fewer = had.iter().zip(has).any(|(had, has)| has.unwrap_or(usize::MAX) < had.unwrap_or(usize::MAX));
         let (effect, rules) = match (had.contains(&Some(0)), has.contains(&Some(0))) {
+            // A scraper may use the merged metrics, and a client outside the mesh needs no tunnel.
+            (false, true)
+                if !has_moved && is_metrics_port(&port.name) || old.enrolment != new.enrolment && has[0] != Some(0) =>
+            {
+                (Effect::Unknown, "no rule")
+            }
             (false, true) => (Effect::Breaks, "no rule"),
             (false, false) if has_moved && has_fewer => (Effect::Unknown, "fewer rules"),
             _ => return None,

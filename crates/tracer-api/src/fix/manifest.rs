@@ -1,6 +1,5 @@
 //! Writes the fields of an object as a manifest.
 
-use crate::{ManifestChange, ManifestPlace};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tracer_istio::fix::{ObjectChange, Weakening};
@@ -31,7 +30,8 @@ impl ManifestPatch {
         Some(Self { fields: add_header(after, fields)?, weakens: weakens.clone(), applicability })
     }
 
-    pub fn into_change(self, object: String, action: &'static str, place: Option<ManifestPlace>) -> ManifestChange {
+    /// Returns the YAML, and one sentence for each thing that it makes less secure.
+    pub(crate) fn into_texts(self) -> (String, Vec<String>) {
         let Self { mut fields, weakens, applicability } = self;
         // Objects without a namespace are read into `default`, but installed in the namespace of the release.
         if let Some(Value::Object(metadata)) = fields.get_mut("metadata") {
@@ -47,7 +47,7 @@ impl ManifestPatch {
         }
         let lowering = weakens.iter().filter(|weakening| !weakening.is_break());
         let lowers_protection = lowering.map(|weakening| format!("{weakening}.")).collect();
-        ManifestChange { object, action: action.into(), place, patch, lowers_protection }
+        (patch, lowers_protection)
     }
 }
 

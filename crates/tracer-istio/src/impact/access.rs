@@ -42,7 +42,7 @@ type ProxyPolicies<'i> = (Vec<&'i AuthorizationPolicy>, Vec<&'i RequestAuthentic
 /// Returns the losses of the workloads that both states have.
 pub fn find_access_losses(before: &Index, after: &Index, as_of: Ktime) -> Vec<AccessLoss> {
     let [old, new] = [before, after].map(list_workloads);
-    let (mut losses, mut imports, names) = (Vec::new(), HashMap::default(), NamedClients::new(after));
+    let (mut losses, mut imports, names) = (Vec::new(), HashMap::default(), AdmittedClients::new(after));
     for (workload, old) in &old {
         let Some(new) = new.get(workload) else { continue };
         let scopes = [ProxyScope::new(before, old, as_of), ProxyScope::new(after, new, as_of)];
@@ -96,11 +96,12 @@ pub fn count_open_rules(index: &Index, pod: &Pod, port: u16, as_of: Ktime) -> [O
     // The ports of the proxy itself have no policies.
     let allowed = list_rules(&find_own_policies(ProxyScope::new(index, pod, as_of)).0, &AuthorizationAction::Allow)
         .filter(|_| !is_excluded && !STATUS_PORTS.contains(&port));
+    let on_wire = if is_ambient { HBONE_PORT } else { port };
     let has_port = |entry: &NetworkPort| match &entry.ports {
         PortSelection::All => true,
-        PortSelection::Range(first, last) => (first..=last).contains(&&if is_ambient { HBONE_PORT } else { port }),
+        PortSelection::Range(first, last) => (first..=last).contains(&&on_wire),
         PortSelection::Named(name) => {
-            pod.template.named_ports.iter().any(|named| (&named.name, named.number) == (name, port))
+            pod.template.named_ports.iter().any(|named| (&named.name, named.number) == (name, on_wire))
         }
     };
     let policies = index.selecting_policies(pod, PolicyDirection::Ingress);
@@ -177,13 +178,12 @@ fn compare_proxy(index: &Index, [(old, old_tokens), (new, new_tokens)]: &[ProxyP
     }
     let [allowed, allows] =
         [old, new].map(|all| list_rules(all, &AuthorizationAction::Allow).unwrap_or_else(|| vec![&any]));
-    // A rule for all clients is no evidence that a certain one exists.
+    // A rule for all clients is no evidence that a certain service account exists.
     let was_admitted = |client: &NamedClient<'_>| {
         let exists = || {
-            client.0 == index.mesh_config(None).root_namespace
-                || index
-                    .known_pods_in(client.0)
-                    .any(|pod| client.1.is_none_or(|account| pod.template.service_account == account))
+            client.1.is_none()
+                || client.0 == index.mesh_config(None).root_namespace
+                || index.known_pods_in(client.0).any(|pod| client.1 == Some(&pod.template.service_account))
         };
         allowed.iter().any(|rule| {
             list_clients(rule).map_or_else(exists, |named| named.iter().any(|other| can_be_same(*other, *client)))
@@ -269,14 +269,14 @@ fn conclude(is_total: bool, mut policies: Vec<(Kind, ObjectKey)>) -> Option<Narr
 }
 
 /// The policies that admit clients by their identity or their labels.
-struct NamedClients<'i> {
+struct AdmittedClients<'i> {
     /// By the namespace and the name of a service account.
     by_account: HashMap<(&'i str, &'i str), Vec<&'i ObjectKey>>,
     /// By each key of a label in the selectors of their peers.
     by_label: HashMap<&'i str, Vec<&'i NetworkPolicy>>,
 }
 
-impl<'i> NamedClients<'i> {
+impl<'i> AdmittedClients<'i> {
     fn new(index: &'i Index) -> Self {
         let mut names = Self { by_account: HashMap::default(), by_label: HashMap::default() };
         let list_namespaces = |kind| index.keys(kind).into_iter().map(|key| key.namespace).collect::<HashSet<_>>();

@@ -2,24 +2,35 @@
 
 use super::check::{count_edits, is_similar};
 use super::{ApiKind, SCHEMA, Shape, group_of};
-use crate::object::ObjectKind;
 use std::sync::LazyLock;
 
-/// The group and the name of the kinds that are read, but have neither a schema nor an [`ObjectKind`].
-const FURTHER_KINDS: [(&str, &str); 7] = [
+/// The group and the name of the kinds that are read, but have no schema.
+const FURTHER_KINDS: [(&str, &str); 17] = [
+    ("", "Secret"),
+    ("admissionregistration.k8s.io", "MutatingWebhookConfiguration"),
     ("apps.kruise.io", "CloneSet"),
     ("apps.openshift.io", "DeploymentConfig"),
     ("argoproj.io", "Rollout"),
+    ("cilium.io", "CiliumClusterwideNetworkPolicy"),
+    ("cilium.io", "CiliumNetworkPolicy"),
+    ("crd.projectcalico.org", "GlobalNetworkPolicy"),
+    ("crd.projectcalico.org", "NetworkPolicy"),
     ("monitoring.coreos.com", "PodMonitor"),
     ("monitoring.coreos.com", "ServiceMonitor"),
+    ("networking.k8s.io", "Ingress"),
+    ("policy.networking.k8s.io", "AdminNetworkPolicy"),
+    ("policy.networking.k8s.io", "BaselineAdminNetworkPolicy"),
+    ("policy.networking.k8s.io", "ClusterNetworkPolicy"),
     ("projectcalico.org", "GlobalNetworkPolicy"),
     ("projectcalico.org", "NetworkPolicy"),
 ];
 
 /// The kinds that are read. Their versions are unknown here.
 static READ_KINDS: LazyLock<Vec<ApiKind>> = LazyLock::new(|| {
-    let kinds = ObjectKind::IN_FILES.into_iter().map(|kind| (kind.group(), kind.api_name())).chain(FURTHER_KINDS);
-    kinds.map(|(group, name)| ApiKind { group, name, versions: "VERSION", shape: Shape::ANY }).collect()
+    FURTHER_KINDS
+        .into_iter()
+        .map(|(group, name)| ApiKind { group, name, versions: "VERSION", shape: Shape::ANY })
+        .collect()
 });
 
 /// Returns whether an object with this head is unread because of a mistake, and not because it is another project's.
@@ -63,4 +74,17 @@ fn fold(text: &str) -> String {
         _ => letter,
     };
     text.chars().take(256).filter(|letter| !letter.is_whitespace()).map(narrow).collect::<String>().to_ascii_lowercase()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn knows_each_kind_that_is_read() {
+        for kind in crate::ObjectKind::IN_FILES {
+            let mut all = SCHEMA.kinds.iter().chain(&*READ_KINDS);
+            assert!(all.any(|known| (known.group, known.name) == (kind.group(), kind.api_name())), "{kind:?}");
+        }
+    }
 }

@@ -33,7 +33,7 @@ enum RoutingProxy {
 }
 
 /// The decisions of one proxy about a call.
-struct RoutedCall<'p> {
+struct ReleaseCall<'p> {
     context: &'p CallContext<'p>,
     scope: ProxyScope<'p>,
     proxy: RoutingProxy,
@@ -57,7 +57,7 @@ pub(super) fn find_route_caveats(
     };
     let scope = ProxyScope::new(context.index, pod, context.as_of);
     let (istiod, release) = (scope.control_plane(), scope.release());
-    let call = RoutedCall { context, scope, proxy, sends, decisions };
+    let call = ReleaseCall { context, scope, proxy, sends, decisions };
     let present = ReleaseDifference::ALL.iter().copied().filter(|difference| difference.applies(istiod, release));
     let to_caveat = |difference| {
         call.find_touched(difference).map(|(kind, key)| Caveat::Release { difference, kind, key: key.clone() })
@@ -84,7 +84,7 @@ fn to_object(service: &RegistryService) -> (Kind, &ObjectKey) {
     (if service.entry.is_some() { Kind::ServiceEntry } else { Kind::Service }, &service.key)
 }
 
-impl<'p> RoutedCall<'p> {
+impl<'p> ReleaseCall<'p> {
     fn find_touched(&self, difference: ReleaseDifference) -> TouchedObject<'p> {
         use ReleaseDifference as D;
         use RoutingProxy::{Gateway, Sidecar, Waypoint, Ztunnel};
