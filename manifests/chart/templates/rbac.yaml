@@ -25,7 +25,7 @@ rules:
 - {apiGroups: ["crd.projectcalico.org"], resources: [networkpolicies, globalnetworkpolicies], verbs: [list, watch]}
 - {apiGroups: ["discovery.k8s.io"], resources: [endpointslices], verbs: [list, watch]}
 - {apiGroups: ["extensions.istio.io"], resources: [wasmplugins, trafficextensions], verbs: [list, watch]}
-- {apiGroups: ["gateway.networking.k8s.io"], resources: [httproutes, grpcroutes, tcproutes, tlsroutes, gateways, gatewayclasses, referencegrants, backendtlspolicies], verbs: [list, watch]}
+- {apiGroups: ["gateway.networking.k8s.io"], resources: [httproutes, grpcroutes, tcproutes, tlsroutes, gateways, listenersets, gatewayclasses, referencegrants, backendtlspolicies], verbs: [list, watch]}
 - {apiGroups: ["networking.istio.io"], resources: [destinationrules, serviceentries, workloadentries, sidecars, virtualservices, gateways, envoyfilters, proxyconfigs], verbs: [list, watch]}
 - {apiGroups: ["networking.k8s.io"], resources: [ingresses, networkpolicies], verbs: [list, watch]}
 - {apiGroups: ["policy.networking.k8s.io"], resources: [adminnetworkpolicies, baselineadminnetworkpolicies, clusternetworkpolicies], verbs: [list, watch]}

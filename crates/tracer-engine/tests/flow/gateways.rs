@@ -258,7 +258,12 @@ fn an_older_connection_is_unreadable_if_the_gateway_ends_its_tls() {
         let mut cluster = cluster_with_routes(if mode.is_some() { "HTTPS" } else { "HTTP" });
         let [.., Fact::IstioGateway(gateway), _] = &mut cluster.facts[..] else { panic!() };
         gateway.servers[0].hosts = hosts.iter().map(|name| (*name).into()).collect();
-        gateway.servers[0].tls = mode.map(|mode| ServerTls { mode, https_redirect: false, credentials: Vec::new() });
+        gateway.servers[0].tls = mode.map(|mode| ServerTls {
+            mode,
+            https_redirect: false,
+            credentials: Vec::new(),
+            demand: tracer_istio::mesh::facts::TlsDemand::default(),
+        });
         let mut lab = Lab::new(cluster);
         let socket = open(&mut lab, outsider(1), &payloads::OTHER).server.unwrap();
         let protocol = Some(if mode.is_some() { Protocol::Tls } else { Protocol::Http2 });
@@ -498,7 +503,12 @@ fn report_backend_error(has_tls_server: bool, seen: Option<u16>) -> Vec<(String,
     let mut cluster = cluster_with_routes("HTTP");
     for fact in cluster.facts.iter_mut().filter(|_| has_tls_server) {
         if let Fact::IstioGateway(gateway) = fact {
-            let tls = Some(ServerTls { mode: ServerTlsMode::Simple, https_redirect: false, credentials: Vec::new() });
+            let tls = Some(ServerTls {
+                mode: ServerTlsMode::Simple,
+                https_redirect: false,
+                credentials: Vec::new(),
+                demand: tracer_istio::mesh::facts::TlsDemand::default(),
+            });
             let plain = gateway.servers[0].clone();
             gateway.servers.push(GatewayServer {
                 port: 9443,
