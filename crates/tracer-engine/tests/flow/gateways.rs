@@ -262,7 +262,7 @@ fn an_older_connection_is_unreadable_if_the_gateway_ends_its_tls() {
             mode,
             https_redirect: false,
             credentials: Vec::new(),
-            demand: tracer_istio::mesh::facts::TlsDemand::default(),
+            demand: tracer_istio::mesh::facts::TlsDemand::Usual,
         });
         let mut lab = Lab::new(cluster);
         let socket = open(&mut lab, outsider(1), &payloads::OTHER).server.unwrap();
@@ -507,7 +507,7 @@ fn report_backend_error(has_tls_server: bool, seen: Option<u16>) -> Vec<(String,
                 mode: ServerTlsMode::Simple,
                 https_redirect: false,
                 credentials: Vec::new(),
-                demand: tracer_istio::mesh::facts::TlsDemand::default(),
+                demand: tracer_istio::mesh::facts::TlsDemand::Usual,
             });
             let plain = gateway.servers[0].clone();
             gateway.servers.push(GatewayServer {
