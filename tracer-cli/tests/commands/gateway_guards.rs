@@ -143,7 +143,10 @@ fn analyze_names_the_routes_that_fail() {
     analyze(&(managed() + &foreign))
         .assert(1, &["backend-not-granted", "HTTPRoute shop/cart, spec.rules[0]", "1 error"]);
     let absent = route("cart", &rule("/cart", "kart"));
-    analyze(&(managed() + &absent)).assert(1, &["hint: no-healthy-upstream (backend-missing)", "gap (open-outcome)"]);
+    analyze(&(managed() + &absent)).assert(1, &["error: no-healthy-upstream (backend-missing)"]);
+    let operator = "---\n{apiVersion: example.com/v1, kind: Database, metadata: {name: db, namespace: shop}}\n";
+    analyze(&(managed() + &route("cart", &rule("/cart", "db-admin")) + operator))
+        .assert(1, &["hint: no-healthy-upstream (backend-missing)", "gap (open-outcome)"]);
     analyze_in(&managed(), &absent)
         .assert(1, &["error: no-healthy-upstream (backend-missing)", "shop.example.com:80/cart"]);
     analyze_in(&(managed() + &absent), &route("more", &rule("/more", "web")))

@@ -153,7 +153,7 @@ fn a_fault_names_its_virtual_service_with_any_status() {
     for status in [429, 503] {
         let response = reply(status, OWN, Some(ResponseBody::FaultAbort));
         let record = only_problem(&get(scene_with([routes(None, Some(abort))]), &response, false), &[CLIENT]);
-        assert_eq!(details(&record), "The fault is in VirtualService shop/chaos.");
+        assert_eq!(details(&record), "The fault is in VirtualService shop/chaos, spec.http[0].fault.abort.");
         assert_eq!(record.failure.unwrap().response_flag, Some("FI"));
     }
 }
