@@ -141,8 +141,8 @@ mod tests {
             let text = fs::read_to_string(root.join(page)).expect("the page");
             for rest in text.split("cargo xtask bench ").skip(1) {
                 let line = rest.split(['#', '`', '\n']).next().unwrap_or_default();
-                // A placeholder such as NAME stands for any benchmark.
-                if !line.starts_with(|first: char| first.is_ascii_lowercase()) {
+                // A placeholder such as NAME stands for any benchmark. `guard` is another program, and is named without flags.
+                if line == "guard" || !line.starts_with(|first: char| first.is_ascii_lowercase()) {
                     continue;
                 }
                 if let Err(error) = Benchmark::try_parse_from(["bench"].into_iter().chain(line.split_whitespace())) {
