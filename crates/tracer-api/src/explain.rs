@@ -151,7 +151,7 @@ pub struct Hop {
     /// The proxy chooses one of these addresses. Empty if the address is not known, as for a DNS name.
     pub to: Vec<HopAddress>,
     /// The Envoy cluster that the source's proxy chose, such as `outbound|9300||es.search.svc.cluster.local`. Null if
-    /// no proxy chose a cluster, or if the cluster is `PassthroughCluster`.
+    /// no proxy chose a cluster, or if the cluster is `PassthroughCluster`. For a split, it is that of the first backend.
     pub cluster: Option<String>,
     /// The server name that the source's proxy sends in Istio's mutual TLS.
     pub sni: Option<Name>,

@@ -261,7 +261,7 @@ pub fn merge_outcomes(
                 if let (Some(hop), Some(other)) = (&mut known.hop, &outcome.path.hop)
                     && outcome.steps.iter().any(is_split)
                 {
-                    hop.merge(NextHop::new(index, other, as_of));
+                    hop.add_addresses(NextHop::new(index, other, as_of));
                 }
                 // The routes of a gateway may split the calls among several backends.
                 for ((_, hop), other) in known.gateways.iter_mut().zip(&outcome.gateways) {
@@ -320,6 +320,10 @@ impl NextHop {
         if self.cluster != other.cluster {
             (self.cluster, self.sni) = (None, None);
         }
+        self.add_addresses(other);
+    }
+
+    fn add_addresses(&mut self, other: Self) {
         self.to.extend(other.to);
         self.to.sort_unstable();
         self.to.dedup();

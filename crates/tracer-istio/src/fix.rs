@@ -37,6 +37,7 @@ mod typical_calls;
 pub(crate) mod waypoint;
 
 pub use added_tls::{find_tls_rule, remove_added_tls};
+pub use guards::denies_every_request;
 pub use idle_timeout::shorten_idle_timeout;
 pub use lookups::admit_lookups;
 pub use merged_metrics::{MergedRepair, MergedScrape};

@@ -3,9 +3,11 @@
 mod destinations;
 mod in_mesh;
 mod sample;
+mod shadows;
 
 pub use destinations::{DestinationCheck, DestinationFault};
 pub use in_mesh::{MeshRouteCall, MeshRouteCalls, find_mesh_route_calls};
+pub use shadows::{ShadowedRule, find_shadowed_rules};
 
 use crate::mesh::facts::{Kind, ObjectKey, Pod, RouteDestination, ServerTlsMode};
 use crate::mesh::gateway::ObjectField;

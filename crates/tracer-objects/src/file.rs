@@ -15,6 +15,7 @@ mod kustomization;
 mod location;
 mod manifest;
 mod mistake;
+mod operator;
 mod source_object;
 mod tool_output;
 mod wrapper;
@@ -26,7 +27,7 @@ pub use kustomization::{OverlaySources, RenderedOverlay, find_kustomization};
 pub use manifest::*;
 pub use mistake::{HidingScope, Mistake};
 pub use source_object::{ReadOptions, SourceObject, SourceObjects};
-pub use wrapper::Wrapper;
+pub use wrapper::{Wrapper, is_controller_source};
 
 use crate::lower::{LowerError, lower};
 use crate::object::{ClusterEvent, Object, ObjectKind, ObjectRef, Pod, Secret};
@@ -102,6 +103,8 @@ struct FactsReader<'r> {
     mistakes: usize,
     /// The calls for which a listed mistake is a gap: whether it is one for all calls, and otherwise their namespace.
     doubted: HashSet<(bool, Option<HidingScope>)>,
+    /// The first IstioOperator, which is expanded after all other objects are known.
+    operator: Option<SourceObject>,
 }
 
 /// The facts of all files, for a command that reads them once.
@@ -260,13 +263,15 @@ impl<'r> FactsReader<'r> {
         istio: &'r IstioInstallation,
         keeps_workloads: bool,
     ) -> Result<Self, FactsError> {
-        let (objects, files, places, workloads, report, mistakes, doubted) = Default::default();
-        let mut reader = Self { istio, keeps_workloads, objects, files, places, workloads, report, mistakes, doubted };
+        let (objects, files, places, workloads, report, mistakes, doubted, operator) = Default::default();
+        let mut reader =
+            Self { istio, keeps_workloads, objects, files, places, workloads, report, mistakes, doubted, operator };
         let mut budget = AliasBudget::default();
         for input in inputs {
             let skipped = input.read(&mut |text| reader.add_text(text, namespace, &mut budget))?;
             reader.report.remarks.extend(skipped.into_iter().map(FactsRemark::SkippedDirectory));
         }
+        reader.expand_operator()?;
         source_object::resolve_workload_refs(&mut reader.workloads);
         for rollout in reader.workloads.iter().filter(|own| derive::lacks_referenced_template(&own.value)) {
             let object = format!(
@@ -319,6 +324,26 @@ impl<'r> FactsReader<'r> {
             }
         }
         let source = SourceObject::new(place, raw, false)?;
+        if self.keeps_workloads && self.operator.is_none() && source.kind() == "IstioOperator" {
+            self.operator = Some(source);
+            return Ok(());
+        }
+        self.add_source(source)
+    }
+
+    /// Adds the objects that the IstioOperator installs, or else the IstioOperator itself.
+    fn expand_operator(&mut self) -> Result<(), FactsError> {
+        let Some(source) = self.operator.take() else { return Ok(()) };
+        let exists = |kind: &str, namespace: &str, name: &str| {
+            let is_same = |found: (&str, &str, &str)| found == (kind, namespace, name);
+            self.objects.keys().any(|known| is_same((known.kind.api_name(), &known.namespace, &known.name)))
+                || self.workloads.iter().any(|known| is_same((known.kind(), known.namespace(), known.name())))
+        };
+        let made = operator::expand(&source, &exists).unwrap_or_else(|| vec![source]);
+        made.into_iter().try_for_each(|source| self.add_source(source))
+    }
+
+    fn add_source(&mut self, source: SourceObject) -> Result<(), FactsError> {
         // The API server has checked an object with a uid, and may know newer fields.
         let is_manifest = source.value["metadata"]["uid"].is_null();
         let is_unchecked = is_manifest || schema::is_misspelt_kind(source.api_version(), source.kind());
@@ -328,7 +353,7 @@ impl<'r> FactsReader<'r> {
             self.add_mistake(mistake);
         }
         // A wrapper with a status has created its objects, so a dump has them too.
-        let is_pending = is_manifest && source.value["status"].as_object().is_none_or(serde_json::Map::is_empty);
+        let is_pending = operator::is_pending(&source);
         self.report.remarks.extend(is_pending.then(|| source.to_wrapper()).flatten().map(FactsRemark::Wrapper));
         // The objects and pods of a dump show the effect of an operator or an admission policy, too.
         let is_policy = may_be_policy(source.group(), source.kind());

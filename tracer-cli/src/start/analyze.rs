@@ -24,7 +24,8 @@ pub(super) fn run_analyze(args: AnalyzeArgs, global: &GlobalArgs) -> Result<Guar
     require_one_stdin([&args.filename, &args.facts, &args.applications])?;
     let applications = read_applications(&args.applications)?;
     let source = MeshSource::new(args.facts, args.kube, args.namespace)?;
-    let manifests = source.read_manifests(&args.filename, &args.kustomize, args.recursive)?;
+    let mut manifests = source.read_manifests(&args.filename, &args.kustomize, args.recursive)?;
+    source.install_mesh(&mut [&mut manifests]);
     let istio = IstioInstallation { namespace: args.istio_namespace, revisions: args.revisions };
     let mut warnings = FactsWarnings::default();
     let mesh = source.read_mesh(&istio, &mut warnings)?;
@@ -45,10 +46,11 @@ pub(super) fn run_comparison(args: ImpactArgs, global: &GlobalArgs) -> Result<Gu
     require_one_stdin([&args.filename, &args.base, &facts, &args.applications])?;
     let applications = read_applications(&args.applications)?;
     let source = MeshSource::new(facts, args.nodes.kube, args.namespace.0)?;
-    let new = source.read_manifests(&args.filename, &args.kustomize, args.recursive)?;
+    let mut new = source.read_manifests(&args.filename, &args.kustomize, args.recursive)?;
     let (overlays, files): (Vec<_>, Vec<_>) =
         args.base.into_iter().partition(|path| !args.kustomize.is_empty() && find_kustomization(path).is_some());
-    let base = source.read_manifests(&files, &overlays, args.recursive)?;
+    let mut base = source.read_manifests(&files, &overlays, args.recursive)?;
+    source.install_mesh(&mut [&mut base, &mut new]);
     let istio = IstioInstallation { namespace: istio_namespace, revisions };
     let mut warnings = FactsWarnings::default();
     let mesh = source.read_mesh(&istio, &mut warnings)?;
@@ -91,6 +93,13 @@ impl MeshSource {
         // Reading the mesh may take a long time, so a mistake in the arguments is reported first.
         require_whole_input(&manifests).map_err(CommandError::input)?;
         Ok(manifests)
+    }
+
+    /// Lets an IstioOperator of the manifests stand for the mesh. What it does to an existing mesh is not simulated.
+    fn install_mesh(&self, renders: &mut [&mut SourceObjects]) {
+        if self.source.is_none() {
+            SourceObjects::expand_operators(renders);
+        }
     }
 
     fn read_mesh(

@@ -225,3 +225,12 @@ pub(super) fn name_http_routes(index: &Index, service: &RegistryService, port: u
     let routes = index.virtual_services_by_host().matching(&service.hostname).flatten();
     routes.filter(|routes| has_http_routes_for(routes, port)).map(|own| format!("the HTTP routes of {own}")).collect()
 }
+
+/// Returns whether the policies of a pod with a sidecar deny a client's calls to a port, whatever their requests are.
+pub fn denies_every_request(index: &Index, (client, has_identity): (&Pod, bool), to: Endpoint, as_of: Ktime) -> bool {
+    index.pod_at(to.ip, as_of).is_some_and(|server| {
+        let guard = Guard::of_pod(index, server, as_of);
+        let request = guard.see_call(Some(client), has_identity, to, Some(guard.any_request()));
+        authorization::check_access(guard.scope.mesh, &guard.policies, &request).denied_by.is_some()
+    })
+}

@@ -4,6 +4,7 @@ use super::context::{FixContext, is_wrong_protocol};
 use super::guards::has_http_routes_for;
 use super::scrapes::{can_merge_metrics, is_scrape_of_api};
 use crate::mesh::facts::Transport;
+use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::index::Index;
 use crate::mesh::port_hints::{PodPort, is_cluster_port, is_ephemeral};
 use crate::mesh::protocol::Protocol;
@@ -49,11 +50,18 @@ pub(super) fn needs_http(context: &FixContext<'_>) -> bool {
         && context.server_port().is_some_and(|port| has_http_routes(context.index, &port))
 }
 
-/// Returns whether sidecars apply HTTP routes to a Service port that is declared as HTTP and leads to this port.
+/// Returns whether sidecars or gateways apply HTTP routes to a Service port that is declared as HTTP and leads to this port.
 fn has_http_routes(index: &Index, port: &PodPort<'_>) -> bool {
     port.services.iter().filter(|(_, own)| own.protocol.is_http()).any(|(service, own)| {
         let mut routes = index.virtual_services_by_host().exact(&service.hostname).iter();
-        routes.any(|routes| has_http_routes_for(routes, own.number))
+        let leads_here = |routes: &HostRoutes| {
+            routes.http.iter().flat_map(|route| &route.route).any(|to| {
+                to.port.is_none_or(|number| number == own.number)
+                    && to.host.starts_with(service.key.name.as_str())
+                    && index.domain().resolve_short_name(&to.host, &routes.key.namespace) == service.hostname
+            })
+        };
+        routes.any(|routes| has_http_routes_for(routes, own.number)) || index.routes_of_gateways().any(leads_here)
     })
 }
 

@@ -7,7 +7,7 @@ use super::reach::STATUS_PORTS;
 use crate::mesh::facts::{
     Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Enrolment, JwtRule, Kind,
     MtlsMode, NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, ObjectKey, Pod, PolicyDirection, PolicyTarget,
-    PortSelection, RequestAuthentication,
+    PortSelection, RequestAuthentication, Sidecar,
 };
 use crate::mesh::gateway::find_gateway_policies;
 use crate::mesh::index::Index;
@@ -78,11 +78,17 @@ pub fn count_open_rules(index: &Index, pod: &Pod, port: u16, as_of: Ktime) -> [O
     let is_ambient = matches!(*pod.enrolment, Enrolment::Ambient(_));
     let lacks_identity =
         !is_ambient && pod_mtls_mode(index, pod, port).is_some_and(|found| found.mode == MtlsMode::Disable);
+    let (policies, tokens) = find_own_policies(ProxyScope::new(index, pod, as_of));
+    let reads_tokens = tokens.iter().any(|policy| !policy.rules.is_empty()) || index.has_extensions();
     let can_match = |condition: &AttributeMatch| match condition.attribute {
         ref attribute if is_ambient && attribute.is_http_only() => false,
         _ if condition.values.is_empty() => true,
         Attribute::DestinationPort => condition.values.iter().any(|value| value.parse() == Ok(port)),
         Attribute::SourcePrincipal | Attribute::SourceNamespace | Attribute::SourceServiceAccount => !lacks_identity,
+        Attribute::RequestPrincipal
+        | Attribute::RequestAudiences
+        | Attribute::RequestPresenter
+        | Attribute::RequestClaim(_) => reads_tokens,
         _ => true,
     };
     let is_open = |rule: &&&AuthorizationRule| {
@@ -94,8 +100,8 @@ pub fn count_open_rules(index: &Index, pod: &Pod, port: u16, as_of: Ktime) -> [O
     let is_excluded =
         matches!(&*pod.enrolment, Enrolment::Sidecar(proxy) if proxy.capture.exclude_inbound_ports.contains(&port));
     // The ports of the proxy itself have no policies.
-    let allowed = list_rules(&find_own_policies(ProxyScope::new(index, pod, as_of)).0, &AuthorizationAction::Allow)
-        .filter(|_| !is_excluded && !STATUS_PORTS.contains(&port));
+    let allowed =
+        list_rules(&policies, &AuthorizationAction::Allow).filter(|_| !is_excluded && !STATUS_PORTS.contains(&port));
     let on_wire = if is_ambient { HBONE_PORT } else { port };
     let has_port = |entry: &NetworkPort| match &entry.ports {
         PortSelection::All => true,
@@ -254,8 +260,28 @@ fn compare_imports([old, new]: ScopePair<'_>) -> Option<Narrowing> {
     let is_lost = |key: &ObjectKey| {
         old.index.service(key).zip(new.index.service(key)).is_some_and(|(was, is)| old.can_see(was) && !new.can_see(is))
     };
-    (sidecars[0].egress != sidecars[1].egress && old.index.keys(Kind::Service).iter().any(is_lost))
-        .then(|| conclude(false, sidecars.map(|sidecar| (Kind::Sidecar, sidecar.key.clone())).into()))?
+    let has_lost = match list_dropped_hosts(sidecars) {
+        Some(hosts) => {
+            hosts.iter().flat_map(|host| old.index.services_named(host)).any(|service| is_lost(&service.key))
+        }
+        None => old.index.keys(Kind::Service).iter().any(is_lost),
+    };
+    has_lost.then(|| conclude(false, sidecars.map(|sidecar| (Kind::Sidecar, sidecar.key.clone())).into()))?
+}
+
+/// Returns the only hosts that the second Sidecar may no longer import, or `None` if any Service can be among them.
+fn list_dropped_hosts([old, new]: [&Sidecar; 2]) -> Option<Vec<&str>> {
+    let mut dropped = Vec::new();
+    if old.egress != new.egress {
+        let is_same_shape = old.egress.len() == new.egress.len();
+        for (was, is) in is_same_shape.then(|| old.egress.iter().zip(&new.egress))? {
+            (was.port == is.port && is.hosts.iter().all(|entry| !entry.starts_with('~'))).then_some(())?;
+            for entry in was.hosts.iter().filter(|entry| !is.hosts.contains(entry)) {
+                dropped.push(entry.split_once('/').filter(|(_, host)| !host.contains('*'))?.1);
+            }
+        }
+    }
+    Some(dropped)
 }
 
 fn list_different<'p, T: PartialEq>(old: &'p [T], new: &'p [T]) -> impl Iterator<Item = &'p T> {

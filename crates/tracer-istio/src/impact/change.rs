@@ -398,7 +398,12 @@ fn merge_with_current(index: &Index, fact: &Fact) -> Result<Option<Fact>, String
                 index.listener_set(&set.key).map_or(&[], |current| &current.listeners),
             );
         }
-        Fact::BackendTLSPolicy(policy) => policy.created = created,
+        Fact::BackendTLSPolicy(policy) => {
+            let mut current = index.backend_tls_policies(&policy.key.namespace).iter();
+            policy.created = created;
+            policy.is_unresolved = current
+                .any(|known| known.key == policy.key && known.authority == policy.authority && known.is_unresolved);
+        }
         Fact::VirtualService(service) => service.created = created,
         Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TCPRoute(route) | Fact::TLSRoute(route) => {
             route.created = created;

@@ -122,9 +122,8 @@ pub fn find_policies<'a>(
     let namespaces = [Some(&mesh.root_namespace), own].into_iter().flatten();
     let policies = namespaces
         .filter(|known| is_discovered(index, mesh, known))
-        .flat_map(|known| index.authorization_policies(known));
+        .flat_map(|known| index.authorization_policies_for(known, labels));
     policies
-        .map(AsRef::as_ref)
         .filter(|policy| policy.targets.is_empty())
         .filter(|policy| !policy.dry_run && policy.selector.as_ref().is_none_or(|selector| selector.selects(labels)))
 }

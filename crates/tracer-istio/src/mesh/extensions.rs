@@ -3,7 +3,7 @@
 //!
 //! The effect of these objects is not simulated. An answer of `explain` only names them as caveats.
 
-use super::facts::{EnvoyFilter, EnvoyPatch, PatchContext, PatchTarget, WasmPlugin};
+use super::facts::{ControlPlane, EnvoyFilter, EnvoyPatch, PatchContext, PatchTarget, WasmPlugin};
 use super::request::matches_regex;
 use crate::net::{INBOUND_PORT, Name, OUTBOUND_PORT};
 
@@ -52,22 +52,30 @@ pub(crate) fn changes_configuration(filter: &EnvoyFilter, used: &UsedConfigurati
 
 /// Returns whether the plugin handles this connection (`MatchListener` in Istio's `extension.go`).
 pub(crate) fn handles_traffic(plugin: &WasmPlugin, used: &UsedConfiguration<'_>) -> bool {
-    let is_handled = plugin.traffic.iter().any(|selector| {
-        // For a plugin, a gateway is a client.
-        (has_direction(selector.context, used)
-            || (selector.context, used.direction) == (PatchContext::SidecarOutbound, PatchContext::Gateway))
-            && (selector.ports.is_empty() || used.port.is_some_and(|port| selector.ports.contains(&port)))
-    });
-    (plugin.is_network_filter && used.has_chain || used.has_http_filters) && (plugin.traffic.is_empty() || is_handled)
+    (plugin.is_network_filter && used.has_chain || used.has_http_filters)
+        && selects_traffic(plugin, used.direction, used.port)
 }
 
-fn has_direction(context: PatchContext, used: &UsedConfiguration<'_>) -> bool {
-    context == PatchContext::Any || context == used.direction
+/// Returns whether the `match` of a plugin covers a listener.
+pub(crate) fn selects_traffic(plugin: &WasmPlugin, direction: PatchContext, port: Option<u16>) -> bool {
+    // For a plugin, a gateway is a client.
+    let mode = if direction == PatchContext::Gateway { PatchContext::SidecarOutbound } else { direction };
+    plugin.traffic.is_empty()
+        || plugin.traffic.iter().any(|selector| {
+            has_direction(selector.context, mode)
+                && (selector.ports.is_empty() || port.is_some_and(|port| selector.ports.contains(&port)))
+        })
+}
+
+fn has_direction(context: PatchContext, direction: PatchContext) -> bool {
+    context == PatchContext::Any || context == direction
 }
 
 fn applies(patch: &EnvoyPatch, used: &UsedConfiguration<'_>) -> bool {
-    let is_version = |regex: &Name| used.proxy_version.is_some_and(|version| matches_version(regex, version));
-    if !has_direction(patch.context, used) || !patch.proxy_version.as_ref().is_none_or(is_version) {
+    // A proxy reports its release to istiod, even if its image hides it.
+    let release = used.proxy_version.filter(|tag| ControlPlane::is_release(tag));
+    let is_version = |regex: &Name| release.is_none_or(|version| matches_version(regex, version));
+    if !has_direction(patch.context, used.direction) || !patch.proxy_version.as_ref().is_none_or(is_version) {
         return false;
     }
     match patch.target {

@@ -26,13 +26,14 @@ pub(crate) mod virtual_host;
 
 pub use server::{find_gateways, is_of_istio};
 
+use super::authorization::matches_pattern;
 use super::facts::{
-    AuthorizationPolicy, Kind, Labels, ObjectKey, Pod, PolicyTarget, RequestAuthentication, RouteDestination,
+    Attribute, AuthorizationPolicy, Kind, Labels, ObjectKey, Pod, PolicyTarget, RequestAuthentication, RouteDestination,
 };
 use super::gateway_api::HostRoutes;
 use super::index::Index;
 use super::proxy_scope::{ProxyScope, is_discovered};
-use crate::net::Name;
+use crate::net::{Ktime, Name};
 use std::fmt;
 
 /// A field of an object, such as `spec.gateways` of a VirtualService.
@@ -110,12 +111,26 @@ pub(crate) fn find_gateway_policies<'a>(
     let own = Some(&pod.key.namespace).filter(|own| **own != mesh.root_namespace);
     let namespaces =
         || [Some(&mesh.root_namespace), own].into_iter().flatten().filter(|own| is_discovered(index, mesh, own));
-    let policies = namespaces().flat_map(|own| index.authorization_policies(own)).map(AsRef::as_ref);
-    let rules = namespaces().flat_map(|own| index.request_authentications(own)).map(AsRef::as_ref);
+    let policies = namespaces().flat_map(|own| index.authorization_policies_for(own, &pod.labels));
+    let rules = namespaces().flat_map(|own| index.request_authentications_for(own, &pod.labels));
     (
         policies
             .filter(|own| !own.dry_run && is_attached_policy(pod, &own.key, own.selector.as_ref(), &own.targets))
             .collect(),
         rules.filter(|own| is_attached_policy(pod, &own.key, own.selector.as_ref(), &own.targets)).collect(),
     )
+}
+
+/// Returns whether a policy of a gateway can treat a Host with a port differently from `host` alone. Routes ignore the port.
+pub fn checks_port_of_host(index: &Index, pod: &Pod, host: &str, as_of: Ktime) -> bool {
+    let (policies, _) = find_gateway_policies(&ProxyScope::new(index, pod, as_of));
+    let rules = policies.iter().flat_map(|policy| &policy.rules);
+    let of_host =
+        rules.flat_map(|rule| rule.to.iter().flatten()).filter(|condition| condition.attribute == Attribute::Host);
+    let with_port = format!("{host}:0");
+    let has =
+        |values: &[Name], host: &str| values.iter().any(|value| matches_pattern(&value.to_ascii_lowercase(), host));
+    of_host
+        .flat_map(|condition| [&condition.values, &condition.not_values])
+        .any(|values| has(values, host) != has(values, &with_port))
 }

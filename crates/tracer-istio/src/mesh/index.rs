@@ -20,6 +20,7 @@ mod owners;
 mod pod_groups;
 mod revisions;
 mod route_paths;
+mod selectors;
 mod services;
 mod trial;
 mod typical_clients;

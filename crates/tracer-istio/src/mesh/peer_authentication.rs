@@ -5,7 +5,6 @@ use super::index::Index;
 use super::proxy_scope::is_discovered;
 use smallvec::{SmallVec, smallvec};
 use std::fmt;
-use std::sync::Arc;
 
 /// An mTLS mode and the policy that sets it.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -77,10 +76,10 @@ pub fn port_mtls_mode<'a>(
     if namespace == &*mesh.root_namespace {
         return inherited;
     }
-    let selects = |policy: &&Arc<PeerAuthentication>| {
+    let selects = |policy: &&PeerAuthentication| {
         policy.selector.as_ref().is_some_and(|selector| !selector.is_empty() && selector.selects(labels))
     };
-    let Some(policy) = discovered_policies(index, mesh, namespace).iter().find(selects) else { return inherited };
+    let Some(policy) = discovered_policies(index, mesh, namespace, labels).find(selects) else { return inherited };
     let workload_mode = match policy.mode {
         MtlsMode::Unset => inherited,
         mode => EffectiveMtlsMode { mode, source: MtlsModeSource::Workload(&policy.key) },
@@ -102,12 +101,18 @@ pub fn pod_mtls_mode<'a>(index: &'a Index, pod: &Pod, port: u16) -> Option<Effec
 
 /// Returns the oldest policy without a selector.
 fn find_namespace_policy<'a>(index: &'a Index, mesh: &MeshConfig, namespace: &str) -> Option<&'a PeerAuthentication> {
-    let has_no_selector = |policy: &&Arc<PeerAuthentication>| policy.selector.as_ref().is_none_or(Labels::is_empty);
-    discovered_policies(index, mesh, namespace).iter().find(has_no_selector).map(AsRef::as_ref)
+    let has_no_selector = |policy: &&PeerAuthentication| policy.selector.as_ref().is_none_or(Labels::is_empty);
+    discovered_policies(index, mesh, namespace, &Labels::default()).find(has_no_selector)
 }
 
-fn discovered_policies<'a>(index: &'a Index, mesh: &MeshConfig, namespace: &str) -> &'a [Arc<PeerAuthentication>] {
-    if is_discovered(index, mesh, namespace) { index.peer_authentications(namespace) } else { &[] }
+fn discovered_policies<'a>(
+    index: &'a Index,
+    mesh: &MeshConfig,
+    namespace: &str,
+    labels: &Labels,
+) -> impl Iterator<Item = &'a PeerAuthentication> + use<'a> {
+    let is_read = is_discovered(index, mesh, namespace);
+    index.peer_authentications_for(namespace, labels).into_iter().filter(move |_| is_read)
 }
 
 impl fmt::Display for MtlsModeSource<'_> {

@@ -411,19 +411,15 @@ impl<'a> From<&'a Arc<RegistryService>> for MergedService<'a> {
 /// search for this fallback starts in the pod's namespace, and continues in the root namespace (`push_context.go
 /// getSidecarScope`).
 fn find_sidecar<'a>(index: &'a Index, mesh: &MeshConfig, proxy: &Pod) -> Option<&'a Sidecar> {
-    let selector = |sidecar: &'a Arc<Sidecar>| sidecar.workload_selector.as_ref().filter(|labels| !labels.is_empty());
+    let find = |namespace: &Name, has_selector: bool| {
+        let candidates = index.sidecars_for(namespace, &proxy.labels).into_iter();
+        candidates.filter(|_| is_discovered(index, mesh, namespace)).find(|sidecar| {
+            let selector = sidecar.workload_selector.as_ref().filter(|labels| !labels.is_empty());
+            selector.map_or(!has_selector, |labels| has_selector && labels.selects(&proxy.labels))
+        })
+    };
     let namespace = &proxy.key.namespace;
-    let sidecars_in = |known: &Name| if is_discovered(index, mesh, known) { index.sidecars(known) } else { &[] };
-    let in_namespace = sidecars_in(namespace);
-    let selects_proxy =
-        |sidecar: &&'a Arc<Sidecar>| selector(sidecar).is_some_and(|labels| labels.selects(&proxy.labels));
-    let without_selector = |sidecars: &'a [Arc<Sidecar>]| sidecars.iter().find(|sidecar| selector(sidecar).is_none());
-    in_namespace
-        .iter()
-        .find(selects_proxy)
-        .or_else(|| without_selector(in_namespace))
-        .or_else(|| without_selector(sidecars_in(&mesh.root_namespace)))
-        .map(AsRef::as_ref)
+    find(namespace, true).or_else(|| find(namespace, false)).or_else(|| find(&mesh.root_namespace, false))
 }
 
 /// Returns whether istiod watches this namespace (`discoverySelectors`).

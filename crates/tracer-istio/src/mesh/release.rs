@@ -56,7 +56,13 @@ impl IstioRelease {
     /// `pods`, because istiod is at least as new as the sidecars that it injected.
     pub(crate) fn of<'p>(istiod: &ControlPlane, pods: impl IntoIterator<Item = &'p Pod>) -> Self {
         let of_sidecars = || pods.into_iter().filter_map(proxy_version).map(|tag| Self::parse(tag)).max();
-        istiod.version.as_deref().map(Self::parse).or_else(of_sidecars).unwrap_or(Self::UNKNOWN)
+        let version = istiod.version.as_deref().filter(|_| !istiod.hides_release);
+        version.map(Self::parse).or_else(of_sidecars).unwrap_or(Self::UNKNOWN)
+    }
+
+    /// Returns whether this release of `istiod` is only the assumed newest one, and may really be any.
+    pub(crate) fn is_hidden(self, istiod: &ControlPlane) -> bool {
+        istiod.hides_release && self == Self::UNKNOWN
     }
 
     /// Parses an image tag such as `1.30.3`.
@@ -127,7 +133,8 @@ pub(crate) fn excludes_egress_hosts(istiod: &ControlPlane, pod: &Pod, entries: &
     // If istiod's version is unknown, `IstioRelease::of` returns the sidecar's version, but istiod may be newer. An
     // entry such as `~/example.com` is a hint that istiod is at least 1.31: in older releases, it has no effect, so a
     // user would have no reason to write it.
-    let suggests_newer_istiod = || istiod.version.is_none() && exclusions().any(|rest| rest != "/*");
+    let suggests_newer_istiod =
+        || (istiod.version.is_none() || istiod.hides_release) && exclusions().any(|rest| rest != "/*");
     !ReleaseDifference::NoEgressExclusions.is_in(IstioRelease::of(istiod, [pod]))
         || exclusions().any(|rest| !rest.starts_with('/'))
         || suggests_newer_istiod()

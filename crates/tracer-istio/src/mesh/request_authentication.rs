@@ -39,8 +39,7 @@ pub fn find_policies<'a>(
     let namespaces = [Some(&mesh.root_namespace), own].into_iter().flatten();
     namespaces
         .filter(|known| is_discovered(index, mesh, known))
-        .flat_map(|known| index.request_authentications(known))
-        .map(AsRef::as_ref)
+        .flat_map(|known| index.request_authentications_for(known, labels))
         .filter(|policy| policy.targets.is_empty())
         .filter(|policy| policy.selector.as_ref().is_none_or(|selector| selector.selects(labels)))
 }

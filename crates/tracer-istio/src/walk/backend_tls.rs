@@ -23,10 +23,10 @@ pub(super) fn check<T: Trace>(
     cluster: &OutboundCluster<'_>,
 ) -> Option<SourceEnd> {
     let policy = cluster.backend_tls?;
-    let state = policy
-        .authority
-        .as_ref()
-        .map(|authority| check_authority(scope.index, (Kind::BackendTLSPolicy, &policy.key), authority));
+    let of_status = || Certificate::Missing("the policy's status has ResolvedRefs: False".to_owned());
+    let of_spec =
+        || Some(check_authority(scope.index, (Kind::BackendTLSPolicy, &policy.key), policy.authority.as_ref()?));
+    let state = policy.is_unresolved.then(of_status).or_else(of_spec);
     let Some(Certificate::Missing(why)) = state else {
         path.caveats.push(describe_assumption(scope, cluster, policy));
         return None;

@@ -8,7 +8,7 @@ use super::outcome::{Caveat, ClientBytes, MaybeKnown};
 use crate::gap::GapKind;
 use crate::mesh::destination_rule::MergedDestinationRule;
 use crate::mesh::facts::{
-    Enrolment, FieldScope, Kind, ObjectKey, Pod, PolicyDirection, TrafficPolicy, UnsimulatedField,
+    Attribute, Enrolment, FieldScope, Kind, ObjectKey, Pod, PolicyDirection, TrafficPolicy, UnsimulatedField,
 };
 use crate::mesh::gateway::find_gateway_policies;
 use crate::mesh::gateway::server::{AnyServer, ServiceTarget};
@@ -188,6 +188,11 @@ impl<'a> LeftOutParts<'_, 'a> {
                 !self.is_server && !is_inside && destination.kubernetes_service().is_none()
             }
             FieldScope::Gateway => self.decisions.capture == SourceCapture::Gateway,
+            FieldScope::ClientAddress => self.context.source.filter(|pod| pod.is_gateway()).is_some_and(|pod| {
+                let rules = find_gateway_policies(&self.scope_of(pod)).0.into_iter().flat_map(|policy| &policy.rules);
+                let mut conditions = rules.flat_map(|rule| rule.from.iter().flatten().chain(&rule.when));
+                conditions.any(|condition| condition.attribute == Attribute::RemoteIp)
+            }),
             FieldScope::NodePort => matches!(destination, AddressOwner::Node(_)),
         }
     }

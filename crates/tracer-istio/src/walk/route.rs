@@ -36,6 +36,7 @@ pub(super) fn take_http_route<'a, T: Trace>(
                 let all = route.map_or(&[][..], |route| &route.route);
                 choose_destination(context, path, all, destination, field([".route", ".backendRefs"]));
                 rewrite_request(context, path, request, &|| field([".rewrite", ".filters"]));
+                describe_timeouts(context, path, &|| field(["", ".timeouts"]));
                 return Ok(destination);
             };
             let end = SourceEnd::new(Reason::AnsweredByRoute, Some(cause), Some(200));
@@ -142,6 +143,25 @@ fn rewrite_request<T: Trace>(
         Arc::make_mut(&mut forwarded.head).path = normal.into();
     }
     path.decisions.forwarded = Some(Arc::new(forwarded));
+}
+
+/// Adds a step with the time that the route leaves to the backend. No question shows how long an answer takes.
+fn describe_timeouts<T: Trace>(
+    context: &CallContext<'_>,
+    path: &mut SourcePath<'_, T>,
+    field: &dyn Fn() -> ObjectField,
+) {
+    let Some(route) = path.decisions.route.filter(|_| context.is_predicted()) else { return };
+    let limits = [(&route.timeouts.request, "the answer"), (&route.timeouts.per_try, "each try")];
+    let limits = limits.iter().filter_map(|(timeout, what)| Some((timeout.as_ref()?.duration, what)));
+    let limits = limits.filter(|(duration, _)| !duration.is_zero());
+    if limits.clone().next().is_some() {
+        let describe = || {
+            let parts: Vec<_> = limits.clone().map(|(duration, what)| format!("{duration:?} for {what}")).collect();
+            format!("waits at most {}, and then answers 504", parts.join(" and "))
+        };
+        path.trace.add_field_step(context.proxy, &describe, &field());
+    }
 }
 
 /// Takes a `tcp` or `tls` route. Returns one path for each destination that gets connections.

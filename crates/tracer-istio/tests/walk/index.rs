@@ -448,6 +448,7 @@ fn every_kind() -> Vec<Delta> {
             selector: None,
             targets: Vec::new(),
             is_network_filter: false,
+            is_before_policies: false,
             traffic: Vec::new(),
         }),
         Fact::TrafficExtension(WasmPlugin {
@@ -455,6 +456,7 @@ fn every_kind() -> Vec<Delta> {
             selector: None,
             targets: Vec::new(),
             is_network_filter: false,
+            is_before_policies: false,
             traffic: Vec::new(),
         }),
         Fact::BackendTLSPolicy(BackendTlsPolicy {
@@ -468,6 +470,7 @@ fn every_kind() -> Vec<Delta> {
                 needs_secret: false,
             },
             authority: None,
+            is_unresolved: false,
         }),
         Fact::ProxyConfig(ProxyConfig { key: key("app/proxies"), selector: None }),
         Fact::RevisionTag(InjectionWebhook {

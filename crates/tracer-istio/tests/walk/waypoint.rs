@@ -112,8 +112,14 @@ fn names_only_the_extensions_that_are_attached_to_the_waypoint() {
     ] {
         let key = key(name);
         let filter = EnvoyFilter { key: key.clone(), selector: None, targets: targets.clone(), patches: Vec::new() };
-        let plugin =
-            WasmPlugin { key: key.clone(), selector: None, targets, is_network_filter: false, traffic: Vec::new() };
+        let plugin = WasmPlugin {
+            key: key.clone(),
+            selector: None,
+            targets,
+            is_network_filter: false,
+            is_before_policies: false,
+            traffic: Vec::new(),
+        };
         let mut mesh = mesh();
         mesh.upsert(Fact::EnvoyFilter(filter));
         mesh.upsert(Fact::WasmPlugin(plugin));

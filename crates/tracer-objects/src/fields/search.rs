@@ -115,6 +115,10 @@ impl FieldSearch {
     ) -> Result<(), A::Error> {
         let row = TABLE.row(type_name, field);
         match row.filter(|row| !row.is_gap()).map(|row| row.content) {
+            // The options of a listener are a free map, in which istiod ignores the keys of other vendors.
+            None if type_name == "ListenerOptions" && !field.contains("istio") => {
+                map.next_value::<IgnoredAny>().map(drop)
+            }
             None => {
                 let ValueSummary { digest, is_harmless } = map.next_value_seed(SummaryVisitor(row))?;
                 // A variable may be a password, so its digest is short enough to fit many others.

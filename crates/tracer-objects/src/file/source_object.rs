@@ -111,6 +111,25 @@ impl SourceObjects {
         Ok(all)
     }
 
+    /// Replaces the first IstioOperator of each render by the objects that it installs. If those of one render are
+    /// unknown, all renders stay as they are, so that a comparison finds no false deletions.
+    pub fn expand_operators(renders: &mut [&mut Self]) {
+        let mut all = Vec::new();
+        for (number, Self { objects, .. }) in renders.iter().map(|render| &**render).enumerate() {
+            let Some(at) = objects.iter().position(|object| object.kind() == "IstioOperator") else { continue };
+            let exists = |kind: &str, namespace: &str, name: &str| {
+                objects
+                    .iter()
+                    .any(|object| (object.kind(), object.namespace(), object.name()) == (kind, namespace, name))
+            };
+            let Some(made) = super::operator::expand(&objects[at], &exists) else { return };
+            all.push((number, at, made));
+        }
+        for (number, at, made) in all {
+            renders[number].objects.splice(at..=at, made);
+        }
+    }
+
     fn add_text(
         &mut self,
         place: &FactsLocation,
@@ -151,6 +170,19 @@ impl SourceObject {
             }
         }
         Ok(object)
+    }
+
+    /// Returns an object that a tool makes of this one, with this one's place.
+    pub(super) fn derive_object(&self, value: &Value) -> Self {
+        let (tree, template) = (Node::from_json(value, self.line), self.template.clone());
+        Self {
+            place: self.place.clone(),
+            value: schema::convert_object(&tree),
+            tree,
+            template,
+            is_appended: false,
+            ..*self
+        }
     }
 
     /// Frees the memory that only `line_of` and `mistakes` need.

@@ -10,7 +10,7 @@ use crate::installation::is_object_name;
 use crate::object::ObjectKind;
 use crate::object::is_injector;
 use crate::schema::group_of;
-use crate::yaml::{self, AliasBudget, Content, Node};
+use crate::yaml::{self, AliasBudget, Content, Entry, Node};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -50,6 +50,16 @@ const DEPLOYERS: [(&str, &str, &[&str]); 22] = [
     ("kustomize.toolkit.fluxcd.io", "Kustomization", &["/spec/targetNamespace"]),
     ("packaging.carvel.dev", "PackageInstall", &[]),
 ];
+
+/// The extensions of programs whose objects are those of a controller, as if it were compiled into an image.
+const PROGRAM_EXTENSIONS: [&str; 5] = ["go", "js", "py", "rb", "ts"];
+
+/// Returns whether a file is the source of a controller that writes Kubernetes objects.
+pub fn is_controller_source(name: &str, text: &str) -> bool {
+    name.rsplit_once('.').is_some_and(|(_, end)| PROGRAM_EXTENSIONS.contains(&end))
+        && text.contains("apiVersion")
+        && !text.contains("kubectl")
+}
 
 /// An object that contains or deploys others. All texts are clean.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -116,7 +126,12 @@ impl InnerSearch {
                 let head = node.get("metadata").unwrap_or(node);
                 let (namespace, name) = (head.text_of("namespace"), head.text_of("name"));
                 if !(has_body && self.add(node.text_of("apiVersion"), node.text_of("kind"), namespace, name)) {
-                    entries.iter().for_each(|(_, value)| self.visit(value, embeddings));
+                    let is_source =
+                        |(key, value): &&Entry| value.text().is_some_and(|text| is_controller_source(key, text));
+                    entries
+                        .iter()
+                        .filter(|entry| !is_source(entry))
+                        .for_each(|(_, value)| self.visit(value, embeddings));
                 }
             }
         }

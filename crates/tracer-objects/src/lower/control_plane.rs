@@ -40,7 +40,7 @@ pub(super) fn lower_control_plane(
     {
         values.add_unread(IstiodContainer::SHARED_MESH_CONFIG, &shared.value, "is not the plain name of a ConfigMap");
     }
-    let defaults = ControlPlane::with_defaults(to_name(&istiod.revision));
+    let (defaults, version) = (ControlPlane::with_defaults(to_name(&istiod.revision)), find_version(deployment));
     ControlPlane {
         key: to_object_key(&deployment.metadata),
         created: values.parse_creation_time(&deployment.metadata),
@@ -49,7 +49,8 @@ pub(super) fn lower_control_plane(
         // `Kubernetes` is the name of a cluster that was not set up for a mesh of several.
         may_span_clusters: variable(IstiodContainer::CLUSTER_ID).is_some_and(|id| !matches!(id, "" | "Kubernetes"))
             || setting(IstiodContainer::EXTERNAL_ISTIOD, false),
-        version: find_version(deployment),
+        hides_release: hides_release(container.and_then(|container| container.image.as_deref()), version.as_deref()),
+        version,
         release_switches: ControlPlane::release_variables()
             .filter_map(|name| Some((name, parse_go_bool(variable(name)?)?)))
             .collect(),
@@ -82,6 +83,12 @@ fn find_version(deployment: &object::Deployment) -> Option<Name> {
     let labels = ["app.kubernetes.io/version", "operator.istio.io/version"].into_iter();
     let labels = labels.filter_map(|key| deployment.metadata.labels.get(key)).map(|label| to_name(label));
     tag.clone().into_iter().chain(labels).find(|version| ControlPlane::is_release(version)).or(tag)
+}
+
+/// Returns whether an image may be of any release. The charts in Istio's repository have `latest` or 1.0.0 for the newest.
+fn hides_release(image: Option<&str>, version: Option<&str>) -> bool {
+    let is_pinned = image.is_some_and(|image| image.contains('@'));
+    version.map_or(is_pinned, |tag| !ControlPlane::is_release(tag) && (is_pinned || !matches!(tag, "latest" | "1.0.0")))
 }
 
 fn parse_domain(text: &str, values: &mut ValueParser) -> Option<ClusterDomain> {

@@ -64,7 +64,8 @@ fn lower_patch(patch: &object::EnvoyPatch) -> facts::EnvoyPatch {
 /// Returns whether a patch leaves the outcome of every call as it is. `neighbour` is the HTTP filter that it matches.
 fn is_passive(apply_to: &str, patch: &object::PatchOperation, neighbour: &str) -> bool {
     let is_filter = matches!(apply_to, "HTTP_FILTER" | "NETWORK_FILTER");
-    match (patch.value, &*patch.operation) {
+    let fits = patch.value == PatchValue::PassiveHttpFilter && apply_to == "HTTP_FILTER";
+    match (if fits { PatchValue::PassiveFilter } else { patch.value }, &*patch.operation) {
         (PatchValue::PassiveFields, "MERGE") => true,
         (PatchValue::PassiveSettings, "MERGE")
         | (PatchValue::PassiveFilter, "MERGE" | "INSERT_BEFORE" | "INSERT_FIRST") => is_filter,
@@ -85,26 +86,33 @@ fn is_after_policies(operation: &str, neighbour: &str) -> bool {
 
 pub(super) fn lower_wasm_plugin(plugin: &object::WasmPlugin) -> facts::WasmPlugin {
     let object::WasmPlugin { metadata, spec } = plugin;
-    let object::WasmPluginSpec { selector, target_ref, target_refs, r#type, r#match } = spec;
+    let object::WasmPluginSpec { selector, target_ref, target_refs, r#type, phase, r#match } = spec;
     facts::WasmPlugin {
         key: to_object_key(metadata),
         selector: lower_selector(selector.as_ref()),
         targets: lower_targets(target_ref.as_ref(), target_refs),
         is_network_filter: r#type == "NETWORK",
+        is_before_policies: is_early_phase(phase),
         traffic: lower_traffic(r#match),
     }
 }
 
 pub(super) fn lower_traffic_extension(extension: &object::TrafficExtension) -> facts::WasmPlugin {
     let object::TrafficExtension { metadata, spec } = extension;
-    let object::TrafficExtensionSpec { selector, target_refs, wasm, r#match } = spec;
+    let object::TrafficExtensionSpec { selector, target_refs, wasm, phase, r#match } = spec;
     facts::WasmPlugin {
         key: to_object_key(metadata),
         selector: lower_selector(selector.as_ref()),
         targets: lower_targets(None, target_refs),
         is_network_filter: wasm.r#type == "NETWORK",
+        is_before_policies: is_early_phase(phase),
         traffic: lower_traffic(r#match),
     }
+}
+
+/// Returns whether a plugin runs before the proxy's AuthorizationPolicies (`buildHTTPConnectionManager`).
+fn is_early_phase(phase: &str) -> bool {
+    matches!(phase, "AUTHN" | "AUTHZ")
 }
 
 fn lower_traffic(matches: &[object::WasmTraffic]) -> Vec<TrafficSelector> {

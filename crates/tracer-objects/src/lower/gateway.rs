@@ -81,11 +81,13 @@ fn lower_demand(tls: &object::ServerTls, at: usize, values: &mut ValueParser) ->
             || name.trim_start_matches('[').starts_with("ECDHE-")
                 && (name.contains("-GCM-") || name.contains("-CHACHA20-"))
     };
+    // istiod drops the names that it does not know, such as those of the IANA (`FilterCipherSuites`).
+    let ciphers = || tls.cipher_suites.iter().filter(|name| !name.starts_with("TLS_"));
     match (parse("min", &tls.min_protocol_version, 2), parse("max", &tls.max_protocol_version, 3)) {
         (min, max) if max < min.max(2) => TlsDemand::NoCurrentVersion,
         (3, _) => TlsDemand::Tls13,
-        _ if tls.cipher_suites.is_empty() => TlsDemand::Usual,
-        (_, 2) if !tls.cipher_suites.iter().any(is_current) => TlsDemand::OldCiphers,
+        _ if ciphers().next().is_none() => TlsDemand::Usual,
+        (_, 2) if !ciphers().any(is_current) => TlsDemand::OldCiphers,
         _ => TlsDemand::Ciphers,
     }
 }
@@ -286,11 +288,8 @@ pub(super) fn lower_backend_tls_policy(
             subject_alt_names: names.map(|name| to_pattern(name)).collect(),
             needs_secret: false,
         },
-        authority: if !status.ancestors.is_empty() && status.ancestors.iter().all(is_refused) {
-            Some(AuthorityRef::Invalid("the policy's status has ResolvedRefs: False".into()))
-        } else {
-            validation.ca_certificate_refs.first().map(|first| lower_authority(first, false))
-        },
+        authority: validation.ca_certificate_refs.first().map(|first| lower_authority(first, false)),
+        is_unresolved: !status.ancestors.is_empty() && status.ancestors.iter().all(is_refused),
     }
 }
 

@@ -22,8 +22,14 @@ const VITAL_HEADERS: &str =
     ":status connection content-encoding content-length content-type grpc-status host transfer-encoding upgrade";
 /// Fields of a `typed_config` whose content decides.
 const CONTAINERS: &str = "httpprotocoloptions mutations value";
-/// The ends of the type URLs of filters that only count.
-const COUNTERS: [&str; 2] = ["/stats.PluginConfig", ".grpc_stats.v3.FilterConfig"];
+/// The ends of the type URLs of filters that only count or compress, whatever their settings are.
+const COUNTERS: [&str; 3] = ["/stats.PluginConfig", ".grpc_stats.v3.FilterConfig", ".Compressor"];
+/// The one setting with which a compressor changes requests.
+const REQUEST_FIELD: &str = "requestdirectionconfig";
+/// The name of Istio's own counters, which were a Wasm filter before Istio 1.17.
+const STATS_NAME: &str = "istio.stats";
+/// The same for passive filters that exist only for HTTP. Envoy refuses a listener with one among its network filters.
+const HTTP_ONLY: [&str; 3] = [".HeaderMutation", ".grpc_stats.v3.FilterConfig", ".Compressor"];
 /// The same for filters that can log a user in, and pass the token on in a header.
 const LOGINS: [&str; 5] = [".ExtAuthz", ".ExternalProcessor", ".Lua", ".OAuth2", ".Wasm"];
 /// The same for the filters that istiod adds itself.
@@ -42,6 +48,8 @@ pub enum PatchValue {
     PassiveSettings,
     /// A whole filter that is passive.
     PassiveFilter,
+    /// The same for a filter that exists only for HTTP.
+    PassiveHttpFilter,
     /// A filter that may add a token or other headers to a request.
     LoginFilter,
 }
@@ -53,6 +61,8 @@ struct ValueContent {
     by_type: Option<PatchValue>,
     only_counts: bool,
     has_name: bool,
+    has_stats_name: bool,
+    changes_requests: bool,
     has_other_fields: bool,
 }
 
@@ -60,6 +70,7 @@ struct ValueContent {
 enum ValuePart {
     Fields,
     Type,
+    Name,
     AnswerHeaders,
 }
 
@@ -80,7 +91,9 @@ impl<'de> Deserialize<'de> for PatchValue {
         // No text is stored, so a long script must not count towards the size limit of the patches.
         from.deserialize_newtype_struct(tracer_text::UNGUARDED, visitor)?;
         Ok(match content.by_type {
+            Some(Self::LoginFilter) if content.has_stats_name => Self::PassiveFilter,
             Some(Self::LoginFilter) => Self::LoginFilter,
+            _ if content.changes_requests => Self::Unknown,
             _ if content.has_other_fields && !content.only_counts => Self::Unknown,
             Some(value) => value,
             None if content.has_name => Self::Unknown,
@@ -98,7 +111,8 @@ impl ValueContent {
         }
         self.only_counts = is_among(&COUNTERS);
         self.by_type = Some(match self.by_type {
-            None if self.only_counts || url.ends_with(".HeaderMutation") => PatchValue::PassiveFilter,
+            None if is_among(&HTTP_ONLY) => PatchValue::PassiveHttpFilter,
+            None if self.only_counts => PatchValue::PassiveFilter,
             None if is_among(&BUILT_IN) => PatchValue::PassiveSettings,
             None if is_among(&LOGINS) => PatchValue::LoginFilter,
             _ => PatchValue::Unknown,
@@ -159,11 +173,14 @@ impl<'de> Visitor<'de> for PatchVisitor<'_> {
         use PatchValue as V;
         match self.part {
             ValuePart::Fields if self.depth == 0 => {
-                let mut stored = [V::PassiveFields, V::PassiveSettings, V::PassiveFilter, V::LoginFilter].into_iter();
+                let mut stored =
+                    [V::PassiveFields, V::PassiveSettings, V::PassiveFilter, V::PassiveHttpFilter, V::LoginFilter]
+                        .into_iter();
                 self.content.by_type = Some(stored.find(|value| format!("{value:?}") == text).unwrap_or_default());
             }
             ValuePart::Fields => self.content.has_other_fields = true,
             ValuePart::Type => self.content.add_type(text),
+            ValuePart::Name => self.content.has_stats_name = text == STATS_NAME,
             ValuePart::AnswerHeaders => {
                 self.content.has_other_fields |=
                     is_listed(VITAL_HEADERS, text) || text.starts_with(':') || text.matches('%').count() % 2 == 1;
@@ -187,10 +204,12 @@ impl<'de> Visitor<'de> for PatchVisitor<'_> {
                 map.next_value_seed(self.descend(ValuePart::Type))?;
             } else if is_listed(if self.depth == 0 { "typedconfig" } else { CONTAINERS }, &key) {
                 map.next_value_seed(self.descend(ValuePart::Fields))?;
+            } else if self.depth == 0 && key == "name" {
+                self.content.has_name = true;
+                map.next_value_seed(self.descend(ValuePart::Name))?;
             } else {
-                let is_name = self.depth == 0 && key == "name";
-                self.content.has_name |= is_name;
-                self.content.has_other_fields |= !is_name && !is_listed(PASSIVE_FIELDS, &key);
+                self.content.changes_requests |= is_listed(REQUEST_FIELD, &key);
+                self.content.has_other_fields |= !is_listed(PASSIVE_FIELDS, &key);
                 map.next_value::<IgnoredAny>()?;
             }
         }

@@ -223,27 +223,37 @@ const SECRET_SOURCES: [SecretSource; 4] = [
     },
 ];
 
+/// The group and the kind for which trust-manager writes a ConfigMap of the same name into many namespaces.
+const TRUST_BUNDLE: (&str, &str) = ("trust.cert-manager.io", "Bundle");
+
+/// The keys of a ConfigMap under which istiod finds an authority's certificate (`ExtractRootFromString`).
+const AUTHORITY_KEYS: [&str; 2] = ["ca.crt", "cacert"];
+
 impl Secret {
     /// Returns whether the objects of this kind are Secrets, or make a controller write one.
     pub(crate) fn is_announced_by(group: &str, kind: &str) -> bool {
-        SECRET_SOURCES.iter().any(|source| (source.group, source.kind) == (group, kind))
+        (group, kind) == TRUST_BUNDLE
+            || SECRET_SOURCES.iter().any(|source| (source.group, source.kind) == (group, kind))
     }
 
-    /// Returns the name of a ConfigMap that holds the certificate of an authority (`ExtractRootFromString`).
+    /// Returns the name of a ConfigMap that holds the certificate of an authority.
     pub(crate) fn find_authority(config_map: &Value) -> Option<Self> {
-        ["ca.crt", "cacert"]
-            .iter()
-            .find(|key| config_map["data"][key].as_str().is_some_and(|text| !text.is_empty()))?;
-        let text = |field: &str| Some(tracer_text::object_name(config_map["metadata"][field].as_str()?).to_string());
-        let name = format!("{}{}", SecretName::CONFIG_MAP, text("name")?);
-        Some(Self {
-            metadata: Metadata { name, namespace: text("namespace")?, ..Metadata::default() },
-            ..Self::default()
-        })
+        AUTHORITY_KEYS.iter().find(|key| config_map["data"][key].as_str().is_some_and(|text| !text.is_empty()))?;
+        Self::name_authority(config_map, config_map["metadata"]["namespace"].as_str()?)
+    }
+
+    fn name_authority(object: &Value, namespace: &str) -> Option<Self> {
+        let [name, namespace] = [object["metadata"]["name"].as_str()?, namespace].map(tracer_text::object_name);
+        let (name, namespace) = (format!("{}{name}", SecretName::CONFIG_MAP), namespace.to_string());
+        Some(Self { metadata: Metadata { name, namespace, ..Metadata::default() }, ..Self::default() })
     }
 
     /// Returns the Secret that an object is or announces. Its content, labels and annotations are not read.
     pub(crate) fn find_announced(group: &str, kind: &str, object: &Value) -> Option<Self> {
+        if (group, kind) == TRUST_BUNDLE {
+            AUTHORITY_KEYS.iter().find(|key| object["spec"]["target"]["configMap"]["key"] == **key)?;
+            return Self::name_authority(object, SecretName::ANY_NAMESPACE);
+        }
         let source = SECRET_SOURCES.iter().find(|source| (source.group, source.kind) == (group, kind))?;
         let text = |pointer: &str| object.pointer(pointer)?.as_str().filter(|text| !text.is_empty());
         let [namespace, name] = [text("/metadata/namespace")?, text(source.name).or_else(|| text("/metadata/name"))?]

@@ -388,6 +388,7 @@ api_structs! {
         target_ref: Option<PolicyTargetReference>,
         target_refs: Vec<PolicyTargetReference>,
         r#type: String,
+        phase: String,
         r#match: Vec<WasmTraffic>,
     }
     ProxyConfig {
@@ -405,6 +406,7 @@ api_structs! {
         selector: Option<LabelSelector>,
         target_refs: Vec<PolicyTargetReference>,
         wasm: WasmFilter,
+        phase: String,
         r#match: Vec<WasmTraffic>,
     }
     WasmFilter {

@@ -101,6 +101,7 @@ pub(crate) fn check_object(object: &Node) -> Vec<Finding> {
     checker.check(object, known.shape, "", false);
     if checker.findings.is_empty() {
         checker.findings.extend(check_namespace(object));
+        checker.findings.extend((kind == "VirtualService").then(|| check_actions(object)).flatten());
     }
     checker.findings.sort_by_key(|finding| finding.line);
     checker.findings
@@ -115,6 +116,22 @@ fn check_namespace(object: &Node) -> Option<Finding> {
         field: "metadata.namespace".to_owned(),
         why: "metadata.namespace is not a valid name".to_owned(),
         fix: "use only lower-case letters, digits and hyphens".to_owned(),
+    })
+}
+
+/// Returns a finding for the first rule with two actions that Istio's webhook refuses (`validateHTTPRouteConflict`).
+fn check_actions(service: &Node) -> Option<Finding> {
+    service.get("spec")?.get("http")?.items().iter().enumerate().find_map(|(at, rule)| {
+        let find = |key: &str| rule.get(key).filter(|value| !value.entries().is_empty() || !value.items().is_empty());
+        let answer = ["redirect", "directResponse"].into_iter().find(|key| find(key).is_some())?;
+        let mut others = ["route", "fault", "rewrite", "directResponse"].into_iter().filter(|key| *key != answer);
+        let other = others.find(|key| find(key).is_some())?;
+        Some(Finding {
+            line: find(answer)?.line,
+            field: format!("spec.http[{at}].{answer}"),
+            why: format!("spec.http[{at}] has both {answer} and {other}, which Istio's webhook refuses"),
+            fix: "remove one of them".to_owned(),
+        })
     })
 }
 

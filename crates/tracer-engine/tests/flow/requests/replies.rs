@@ -32,7 +32,14 @@ fn custom_policy() -> Fact {
 
 fn plugin() -> Fact {
     let (key, targets, traffic) = (key("shop/limit"), Vec::new(), Vec::new());
-    Fact::WasmPlugin(WasmPlugin { key, selector: None, targets, is_network_filter: false, traffic })
+    Fact::WasmPlugin(WasmPlugin {
+        key,
+        selector: None,
+        targets,
+        is_network_filter: false,
+        is_before_policies: false,
+        traffic,
+    })
 }
 
 /// Returns routes for `shop/web` that treat the path `/own` in a way of their own.
@@ -210,9 +217,12 @@ fn a_failure_without_a_reason_names_the_log_of_its_writer_or_of_all_proxies() {
 #[test]
 fn a_proxys_own_success_does_not_hide_its_later_errors() {
     let (fixed, preflight) = (reply(200, OWN, Some(ResponseBody::Other)), reply(200, OWN, None));
-    for (facts, success, is_own) in
-        [(Some(routes(Some(200), None)), &fixed, true), (None, &preflight, true), (None, &fixed, false)]
-    {
+    for (facts, success, is_own) in [
+        (Some(routes(Some(200), None)), &fixed, true),
+        (None, &preflight, true),
+        (Some(plugin()), &preflight, true),
+        (None, &fixed, false),
+    ] {
         let mut scene = scene_with(facts);
         let mut app = scene.lab.connect_captured(CLIENT, super::VIP);
         scene.lab.wire.send(&mut app, Sender::Client, &payloads::http("web"));

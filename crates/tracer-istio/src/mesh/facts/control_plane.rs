@@ -160,6 +160,8 @@ pub struct ControlPlane {
     pub may_span_clusters: bool,
     /// The release as the image tag or a label has it, such as `1.30.3`.
     pub version: Option<Name>,
+    /// Whether istiod's image has only a digest, or a tag with a vendor's own version, and no label names the release.
+    pub hides_release: bool,
     /// The values of those [`Self::release_variables`] that are set.
     pub release_switches: Vec<(&'static str, bool)>,
     /// `PILOT_ENABLE_EDS_FOR_HEADLESS_SERVICES`: for a headless Service, the client's proxy chooses a pod instead of
@@ -202,6 +204,7 @@ impl ControlPlane {
             domain: ClusterDomain::default(),
             may_span_clusters: false,
             version: None,
+            hides_release: false,
             release_switches: Vec::new(),
             balances_headless: false,
             reads_gateway_api: true,

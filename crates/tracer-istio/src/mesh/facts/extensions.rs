@@ -89,6 +89,8 @@ pub struct WasmPlugin {
     /// Whether the plugin has `type: NETWORK`, which means that it handles whole connections. Plugins of all other
     /// types handle HTTP requests.
     pub is_network_filter: bool,
+    /// Whether its `phase` lets the plugin change a request before the proxy's AuthorizationPolicies see it.
+    pub is_before_policies: bool,
     /// The plugin handles traffic that matches at least one of these selectors. If the list is empty, the plugin
     /// handles all traffic.
     pub traffic: Vec<TrafficSelector>,

@@ -222,6 +222,9 @@ impl SecretName {
     /// The start of the name under which the facts list a ConfigMap with an authority's certificate. istiod serves such a
     /// ConfigMap as a secret too. No real Secret has a name with capital letters.
     pub const CONFIG_MAP: &str = "ConfigMap.";
+    /// The namespace under which the facts list a ConfigMap that a controller writes into many namespaces. No real
+    /// namespace has a dot.
+    pub const ANY_NAMESPACE: &str = "any.namespace";
 
     pub fn is_config_map(&self) -> bool {
         self.key.name.starts_with(Self::CONFIG_MAP)

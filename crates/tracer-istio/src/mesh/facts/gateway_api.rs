@@ -112,6 +112,8 @@ pub struct BackendTlsPolicy {
     pub tls: ClientTls,
     /// `None`: the authorities of the system.
     pub authority: Option<AuthorityRef>,
+    /// Whether the status shows that istiod cannot resolve `authority`.
+    pub is_unresolved: bool,
 }
 
 /// A Service or ServiceEntry in the namespace of a [`BackendTlsPolicy`].

@@ -68,10 +68,13 @@ pub enum FieldScope {
     Unenrolled,
     /// Those that a gateway routes.
     Gateway,
+    /// The same, if a policy of the gateway has a condition on the original client's address.
+    ClientAddress,
 }
 
 impl FieldScope {
-    const CODES: [(&str, Self); 11] = [
+    const CODES: [(&str, Self); 12] = [
+        ("client-address", Self::ClientAddress),
         ("gateway", Self::Gateway),
         ("other-revision", Self::OtherRevision),
         ("unenrolled", Self::Unenrolled),

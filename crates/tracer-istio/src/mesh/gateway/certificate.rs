@@ -73,11 +73,15 @@ pub(crate) fn check_authority(
         Err(why) => return Certificate::Missing(why.to_string()),
     };
     let (what, namespace) = (if to_kind == Kind::Secret { "Secret" } else { "ConfigMap" }, &key.namespace);
+    let is_generated = || {
+        key.name == "kube-root-ca.crt"
+            || index.has_secret(&ObjectKey { namespace: SecretName::ANY_NAMESPACE.into(), ..listed.clone() })
+    };
     if !is_granted(index, (kind, &owner.namespace), (to_kind, &key)) {
         Certificate::Missing(format!("no ReferenceGrant in {namespace} lets the {} use the {what} {key}", kind.name()))
     } else if index.has_secret(&listed) {
         Certificate::Present
-    } else if to_kind != Kind::Secret && index.lists_authorities(namespace) && key.name != "kube-root-ca.crt" {
+    } else if to_kind != Kind::Secret && index.lists_authorities(namespace) && !is_generated() {
         Certificate::Missing(format!("the ConfigMap {key} is not among those with a ca.crt in the manifests"))
     } else {
         Certificate::Unread(key)

@@ -70,13 +70,17 @@ pub fn find_orphans(index: &Index, as_of: Ktime) -> Vec<Orphan> {
         orphans.extend(fault.clone().map(|fault| Orphan { object, gateway, fault }));
     }
     // The routes of a ListenerSet share its fate, and that of its Gateway.
+    let mut lacking = BTreeMap::new();
     for set in index.listener_sets() {
         let fault = match (known.get(&(Kind::Gateway, set.gateway.clone())), explain_refusal(index, set)) {
             (Some(Some(OrphanFault::NoPod)), Some((field, detail))) => {
                 Some(OrphanFault::Detached { cause: Cause::ListenerSetRefused, field, detail })
             }
             (Some(fault), _) => fault.clone(),
-            (None, _) => Some(OrphanFault::NoPod),
+            (None, _) => {
+                lacking.insert((Kind::ListenerSet, set.key.clone()), (Kind::Gateway, set.gateway.clone()));
+                continue;
+            }
         };
         known.insert((Kind::ListenerSet, set.key.clone()), fault);
     }
@@ -85,6 +89,7 @@ pub fn find_orphans(index: &Index, as_of: Ktime) -> Vec<Orphan> {
     for ((kind, key), routes) in all {
         let path = if routes.is_gateway_api() { "spec.parentRefs" } else { "spec.gateways" };
         for gateway in list_named_gateways(index, routes) {
+            let gateway = lacking.get(&gateway).cloned().unwrap_or(gateway);
             let fault = match (served.get(&gateway), known.get(&gateway)) {
                 (Some(servers), _) => find_detachment(servers, routes),
                 (None, Some(fault)) => fault.clone(),

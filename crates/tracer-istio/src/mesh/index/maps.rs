@@ -1,9 +1,10 @@
 //! The maps that the index is built from: by key, by namespace, and by IP address. `mesh::hosts` has the map by host.
 
+use super::selectors::{Candidates, SelectorTables};
 use crate::mesh::facts::{
     AuthorizationPolicy, BackendTlsPolicy, DestinationRule, EndpointSlice, EnvoyFilter, ExternalWorkload, Gateway,
-    GatewayClass, Ingress, IstioGateway, ListenerSet, ObjectKey, PeerAuthentication, Pod, ProxyConfig, ReferenceGrant,
-    RequestAuthentication, SecretName, Sidecar, Timestamp, VirtualService, WasmPlugin,
+    GatewayClass, Ingress, IstioGateway, Labels, ListenerSet, ObjectKey, PeerAuthentication, Pod, ProxyConfig,
+    ReferenceGrant, RequestAuthentication, SecretName, Sidecar, Timestamp, VirtualService, WasmPlugin,
 };
 use crate::mesh::registry::RegistryService;
 use crate::net::Name;
@@ -108,6 +109,7 @@ implement_key!(
 pub(super) struct NamespaceMap<T> {
     by_namespace: HashMap<Name, Vec<Arc<T>>>,
     by_key: ObjectMap<T>,
+    selectors: SelectorTables,
 }
 
 /// An object with a creation time. If several objects of a kind apply, the oldest wins.
@@ -122,7 +124,7 @@ pub(crate) trait HasCreationTime: HasKey {
 
 impl<T> Default for NamespaceMap<T> {
     fn default() -> Self {
-        Self { by_namespace: HashMap::default(), by_key: ObjectMap::default() }
+        Self { by_namespace: HashMap::default(), by_key: ObjectMap::default(), selectors: SelectorTables::default() }
     }
 }
 
@@ -134,6 +136,7 @@ impl<T: HasCreationTime + PartialEq + Clone> NamespaceMap<T> {
         }
         let object = Arc::new(object.clone());
         let replaced = self.by_key.insert(Arc::clone(&object));
+        self.selectors.forget(&object.key().namespace);
         let objects = self.by_namespace.entry(object.key().namespace.clone()).or_default();
         let position = find_position(objects, &object);
         match replaced.as_deref() {
@@ -150,6 +153,7 @@ impl<T: HasCreationTime + PartialEq + Clone> NamespaceMap<T> {
 
     pub(super) fn remove(&mut self, key: &ObjectKey) -> Option<Arc<T>> {
         let removed = self.by_key.remove(key)?;
+        self.selectors.forget(&key.namespace);
         let objects = self.by_namespace.get_mut(&key.namespace)?;
         objects.remove(find_position(objects, &removed));
         if objects.is_empty() {
@@ -177,6 +181,15 @@ impl<T: HasCreationTime + PartialEq + Clone> NamespaceMap<T> {
 
     pub(super) fn in_namespace(&self, namespace: &str) -> &[Arc<T>] {
         self.by_namespace.get(namespace).map_or(&[], |objects| objects)
+    }
+
+    pub(super) fn find_candidates(
+        &self,
+        namespace: &str,
+        labels: &Labels,
+        selector_of: fn(&T) -> Option<&Labels>,
+    ) -> Candidates<'_, T> {
+        self.selectors.find((namespace, self.in_namespace(namespace)), labels, selector_of)
     }
 
     pub(super) fn len(&self) -> usize {

@@ -44,7 +44,8 @@ impl Index {
         self.pod_groups = Some(PodGroups::new(self));
     }
 
-    pub(crate) fn pods_matching(&self, namespace: &Name, selector: &Labels) -> Vec<&Arc<Pod>> {
+    /// Returns the pods of a namespace that have the labels of a selector.
+    pub fn pods_matching(&self, namespace: &Name, selector: &Labels) -> Vec<&Arc<Pod>> {
         let group = self.pod_groups.as_ref().and_then(|groups| groups.find_candidates(namespace, selector));
         self.filter_pods(namespace, group, |pod| selector.selects(&pod.labels))
     }

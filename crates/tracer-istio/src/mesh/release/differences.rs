@@ -64,7 +64,7 @@ declare_differences! {
     WaypointDowngradesHttp2: []..[[1, 25, 1]], None, Gap, "waypoint-auto-http2",
         "a waypoint forwards HTTP/2 as HTTP/1.1 to a port without a protocol";
     NoWaypointTcpRoutes: []..[[1, 26, 0]], None, Open, "waypoint-tcproute", "a waypoint ignores routes for TCP and TLS";
-    NoCorsFilter: []..[[1, 26, 0]], None, Gap, "convertHTTPRoute", "istiod does not support the CORS filter of an HTTPRoute";
+    NoCorsFilter: []..[[1, 26, 0]], None, Open, "convertHTTPRoute", "istiod does not support the CORS filter of an HTTPRoute";
     NoNativeSidecars: []..[[1, 27, 0]], None, Verdict, "ENABLE_NATIVE_SIDECARS", "sidecars are not native by default";
     NoFinalDot: []..[[1, 27, 0]], Some(("PILOT_ENABLE_ABSOLUTE_FQDN_VHOST_DOMAIN", false)), Verdict,
         "fix-enable-absolute-fqdn-domain-vhost", "a Host with a final dot matches no Service";
@@ -81,8 +81,8 @@ declare_differences! {
         "only the last entry of each kind in spec.to of a ReferenceGrant counts";
     HttpBesideGrpc: [[1, 26, 0]]..[[1, 30, 0]], None, Gap, "http-grpc-same-hostname",
         "an HTTPRoute and a GRPCRoute for the same host conflict";
-    NoListenerSets: []..[[1, 30, 0]], None, Gap, "pilotStableGatewayAPI", "istiod reads no ListenerSet";
-    NoTlsRoutes: []..[[1, 30, 0]], ALPHA, Gap, "tls-protocol-gateway-no-alpha-gate",
+    NoListenerSets: []..[[1, 30, 0]], None, Open, "pilotStableGatewayAPI", "istiod reads no ListenerSet";
+    NoTlsRoutes: []..[[1, 30, 0]], ALPHA, Open, "tls-protocol-gateway-no-alpha-gate",
         "istiod reads no TLSRoute, and serves no listener with the protocol TLS";
     FirstNamespaceWins: []..[[1, 30, 0]], Some(("PILOT_SIDECAR_PICK_BEST_SERVICE_NAMESPACE", false)), Verdict,
         "sidecar-pick-best-service-namespace",
@@ -95,7 +95,7 @@ declare_differences! {
         "a rule of an HTTPRoute without backendRefs answers 404, not 500";
     ZtunnelRanges: [[1, 30, 0]]..[], None, Open, "59797",
         "ztunnel also matches the address ranges of ServiceEntries, which is not simulated";
-    NoTcpRoutes: []..[[1, 31, 0]], ALPHA, Gap, "listenerProtocolToIstio",
+    NoTcpRoutes: []..[[1, 31, 0]], ALPHA, Open, "listenerProtocolToIstio",
         "istiod reads no TCPRoute, and serves no listener with the protocol TCP";
     MergesForeignGateways: []..[[1, 31, 0]], Some(("PILOT_ENABLE_STRICT_GATEWAY_MERGING", false)), Open,
         "strict-gateway-merging", "a gateway that istiod deploys also serves Istio's Gateways of other namespaces";
@@ -136,8 +136,18 @@ impl ReleaseDifference {
 
     /// Returns whether an istiod of this release has this behaviour.
     pub(crate) fn applies(self, istiod: &ControlPlane, release: IstioRelease) -> bool {
-        let switch = self.row().switch.filter(|switch| istiod.release_switches.contains(switch));
-        switch.map_or_else(|| self.is_in(release), |(_, value)| !value)
+        self.find_switch(istiod).unwrap_or_else(|| self.is_in(release))
+    }
+
+    /// Returns whether an answer must name this behaviour for the calls that it touches.
+    pub(crate) fn may_apply(self, istiod: &ControlPlane, release: IstioRelease) -> bool {
+        let is_possible = release.is_hidden(istiod) && self.effect() != DifferenceEffect::Verdict;
+        self.find_switch(istiod).unwrap_or_else(|| is_possible || self.is_in(release))
+    }
+
+    /// Returns whether a variable of istiod turns this behaviour on, if one decides it.
+    fn find_switch(self, istiod: &ControlPlane) -> Option<bool> {
+        self.row().switch.filter(|switch| istiod.release_switches.contains(switch)).map(|(_, value)| !value)
     }
 
     /// Returns the affected releases, as in `before 1.27.0`.

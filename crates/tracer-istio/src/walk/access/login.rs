@@ -1,10 +1,11 @@
-//! Login services: CUSTOM policies and filters such as `ext_authz`. They can turn a cookie into a token or another
-//! header, so a later policy does not see the request that the client sent.
+//! Login services: CUSTOM policies, plugins, and filters such as `ext_authz`. They can turn a cookie into a token or
+//! another header, so a later policy does not see the request that the client sent.
 
 use crate::mesh::authorization::AccessDecision;
+use crate::mesh::extensions::selects_traffic;
 use crate::mesh::facts::{
     AuthorizationAction, AuthorizationPolicy, EnvoyPatch, Kind, ObjectKey, PatchContext, PatchTarget,
-    RequestAuthentication,
+    RequestAuthentication, WasmPlugin,
 };
 use crate::mesh::gateway::{find_gateway_policies, is_attached_policy};
 use crate::mesh::index::Index;
@@ -91,15 +92,28 @@ fn has_login_filter(scope: &ProxyScope<'_>, port: u16, is_passed: bool) -> bool 
             && [PatchContext::Any, direction].contains(&patch.context)
             && patch.port.or(patch.chain_port).is_none_or(|wanted| wanted == port)
     };
-    let namespaces = [&scope.mesh.root_namespace, &pod.key.namespace].into_iter();
-    namespaces.flat_map(|namespace| scope.index.envoy_filters(namespace)).any(|filter| {
+    let namespaces = || [&scope.mesh.root_namespace, &pod.key.namespace].into_iter();
+    namespaces().flat_map(|namespace| scope.index.envoy_filters(namespace)).any(|filter| {
         filter.patches.iter().any(runs)
             && is_attached_policy(pod, &filter.key, filter.selector.as_ref(), &filter.targets)
+    }) || namespaces().flat_map(|namespace| scope.index.plugins(namespace)).any(|(_, plugin)| {
+        may_log_in(plugin, is_passed)
+            && selects_traffic(plugin, direction, Some(port))
+            && is_attached_policy(pod, &plugin.key, plugin.selector.as_ref(), &plugin.targets)
     })
 }
 
+fn may_log_in(plugin: &WasmPlugin, is_passed: bool) -> bool {
+    !plugin.is_network_filter && (is_passed || plugin.is_before_policies)
+}
+
 fn is_waypoint_login(index: &Index, caveat: &Caveat) -> bool {
-    let Caveat::WaypointExtension { kind: Kind::EnvoyFilter, key } = caveat else { return false };
+    let Caveat::WaypointExtension { kind, key } = caveat else { return false };
+    if *kind != Kind::EnvoyFilter {
+        return index
+            .plugins(&key.namespace)
+            .any(|(of, plugin)| (of, &plugin.key) == (*kind, key) && may_log_in(plugin, false));
+    }
     let filters = index.envoy_filters(&key.namespace).iter().filter(|filter| filter.key == *key);
     filters.flat_map(|filter| &filter.patches).any(|patch| patch.target == PatchTarget::LoginFilter { is_late: false })
 }

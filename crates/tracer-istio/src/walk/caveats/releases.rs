@@ -58,15 +58,23 @@ pub(super) fn find_route_caveats(
     let scope = ProxyScope::new(context.index, pod, context.as_of);
     let (istiod, release) = (scope.control_plane(), scope.release());
     let call = ReleaseCall { context, scope, proxy, sends, decisions };
-    let present = ReleaseDifference::ALL.iter().copied().filter(|difference| difference.applies(istiod, release));
+    let present = ReleaseDifference::ALL.iter().copied().filter(|difference| difference.may_apply(istiod, release));
+    let is_hidden = release.is_hidden(istiod);
     let to_caveat = |difference| {
-        call.find_touched(difference).map(|(kind, key)| Caveat::Release { difference, kind, key: key.clone() })
+        call.find_touched(difference).map(|(kind, key)| Caveat::Release {
+            difference,
+            kind,
+            key: key.clone(),
+            is_hidden,
+        })
     };
     present.filter_map(to_caveat).collect()
 }
 
 /// Returns a caveat for each of a proxy's policies with a condition that its istiod lacks.
 pub(in crate::walk) fn find_policy_caveats(scope: &ProxyScope<'_>, policies: &[&AuthorizationPolicy]) -> Vec<Caveat> {
+    let (istiod, release) = (scope.control_plane(), scope.release());
+    let is_hidden = release.is_hidden(istiod);
     let find = |policy: &&AuthorizationPolicy| {
         let conditions = policy.rules.iter().flat_map(|rule| rule.from.iter().flatten().chain(&rule.when));
         let mut needed = conditions.filter_map(|condition| match condition.attribute {
@@ -74,8 +82,8 @@ pub(in crate::walk) fn find_policy_caveats(scope: &ProxyScope<'_>, policies: &[&
             Attribute::SourceTrustDomain => Some(ReleaseDifference::NoTrustDomains),
             _ => None,
         });
-        let difference = needed.find(|difference| scope.has_difference(*difference))?;
-        Some(Caveat::Release { difference, kind: Kind::AuthorizationPolicy, key: policy.key.clone() })
+        let difference = needed.find(|difference| difference.may_apply(istiod, release))?;
+        Some(Caveat::Release { difference, kind: Kind::AuthorizationPolicy, key: policy.key.clone(), is_hidden })
     };
     policies.iter().filter_map(find).collect()
 }

@@ -23,8 +23,8 @@ pub enum Caveat {
     /// The simulation's rules were not checked against this version of a proxy or of its istiod. It is a gap only for a
     /// release that is older than the table of differences.
     UncheckedVersion(Name),
-    /// The release of istiod treats this object in its own way.
-    Release { difference: ReleaseDifference, kind: Kind, key: ObjectKey },
+    /// The release of istiod treats this object in its own way, or may do so if the release `is_hidden`.
+    Release { difference: ReleaseDifference, kind: Kind, key: ObjectKey, is_hidden: bool },
     /// The call is delivered, but lacks a protection that was meant for it.
     Finding(Symptom, String),
     /// An EnvoyFilter or WasmPlugin is attached to the waypoint that the call passes.
@@ -176,7 +176,10 @@ impl fmt::Display for Caveat {
             Caveat::UncheckedVersion(version) if is_too_old(version) => {
                 write!(f, "this call uses Istio {version}, and the rules of releases before {OLDEST_KNOWN} are unknown")
             }
-            Caveat::Release { difference, kind, key } => write!(f, "{} {key}: {difference}", kind.api_name()),
+            Caveat::Release { difference, kind, key, is_hidden } => {
+                let doubt = "; neither istiod's image nor its label app.kubernetes.io/version names its release";
+                write!(f, "{} {key}: {difference}{}", kind.api_name(), if *is_hidden { doubt } else { "" })
+            }
             Caveat::UncheckedVersion(version) => write!(
                 f,
                 "this call uses Istio {version}, but the rules were checked only with {OLDEST_CHECKED} to {NEWEST_CHECKED}"
