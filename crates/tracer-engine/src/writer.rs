@@ -75,7 +75,9 @@ pub(crate) fn possible_writers(head: HttpResponse, proxies: &[Proxy], hidden: Hi
 
 /// Returns whether this response shows that something removes `x-envoy-upstream-service-time`, such as an EnvoyFilter.
 pub(crate) fn shows_hidden_service_time(head: HttpResponse) -> bool {
-    head.status < 300 && head.envoy && head.upstream_service_time == Some(false)
+    // A proxy answers a CORS preflight itself, with an empty 200.
+    let may_be_preflight = head.status == 200 && head.empty_body == Some(true);
+    head.status < 300 && !may_be_preflight && head.envoy && head.upstream_service_time == Some(false)
 }
 
 fn read_marks(head: HttpResponse, nearest: Proxy, hidden: HiddenHeaders) -> Marks {

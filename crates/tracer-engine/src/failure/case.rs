@@ -87,7 +87,10 @@ impl<'a> Knowledge<'a> {
             request: None,
             circumstances: Circumstances::default(),
         });
-        let outcomes = call.as_ref().map(|call| walk_mesh(self.index, call, seen.at)).unwrap_or_default();
+        let mut outcomes = call.as_ref().map(|call| walk_mesh(self.index, call, seen.at)).unwrap_or_default();
+        for outcome in &mut outcomes {
+            outcome.path.proxy_answers = seen.sign.translate_answer(outcome);
+        }
         let limits = call.as_ref().map(|call| limits::call_limits(self.index, call, &outcomes, seen.at));
         let asked = seen.at.before(seen.waited.unwrap_or_default());
         let limits = limits.unwrap_or_default();

@@ -2,11 +2,11 @@
 //! header then no longer tells a proxy's own error from a forwarded one.
 
 use super::FailureTracker;
-use super::case::Knowledge;
+use super::case::{Case, Knowledge};
 use super::gateway::GatewayCall;
 use super::sign::{Sighting, Sign};
 use crate::flow::{FlowTable, SocketRole, SocketView};
-use crate::socket::{AnswerError, Direction, Payload, SocketChange, SocketEvent};
+use crate::socket::{AnswerError, Direction, HttpResponse, Payload, SocketChange, SocketEvent};
 use crate::writer::shows_hidden_service_time;
 use tracer_istio::mesh::index::Index;
 
@@ -28,8 +28,6 @@ impl FailureTracker {
             return;
         }
         if !self.clues.lacks_service_time(own) {
-            // The answer to a CORS preflight is an empty 200, and the facts lack the routes' `corsPolicy`.
-            let may_be_preflight = head.status == 200 && head.empty_body == Some(true) && !index.has_extensions();
             let seen = Sighting::new(event, view, Sign::Answer(AnswerError::Response { head, grpc_status: None }));
             let known = Knowledge {
                 index,
@@ -38,15 +36,20 @@ impl FailureTracker {
                 apps: &self.apps,
                 gateways: &self.gateways,
             };
-            let is_prescribed = || {
-                let case = known.case(&seen, flows.first_payload(event.socket.cookie), event.at);
-                let mut outcomes = case.outcomes.iter().chain(case.gateway.iter().flat_map(GatewayCall::outcomes));
-                outcomes.any(|outcome| outcome.path.proxy_answers == Some(head.status))
-            };
-            if may_be_preflight || is_prescribed() {
+            if !is_forwarded(&known.case(&seen, flows.first_payload(event.socket.cookie), event.at), head) {
                 return;
             }
         }
         self.clues.note_hidden_service_time(own, event.at);
     }
+}
+
+/// Returns whether an Envoy of the mesh has read the request, and none can have written this success itself.
+fn is_forwarded(case: &Case<'_>, head: HttpResponse) -> bool {
+    let is_read = match &case.gateway {
+        Some(gateway) => !gateway.outcomes().is_empty(),
+        None => case.outcomes.iter().any(|outcome| outcome.path.http_chain || outcome.path.reaches_envoy()),
+    };
+    let mut outcomes = case.outcomes.iter().chain(case.gateway.iter().flat_map(GatewayCall::outcomes));
+    is_read && outcomes.all(|outcome| outcome.path.proxy_answers != Some(head.status))
 }

@@ -7,13 +7,14 @@ use super::shapes::Shape;
 use crate::flow::{ReportedVerdict, Side, SocketRole, SocketView, is_sidecar_to_app};
 use crate::socket::{
     Answer, AnswerError, Close, ConnectError, Crossing, Dialogue, Direction, FinSender, Protocol, ReplyForm, Reset,
-    Socket, SocketChange, SocketEvent, Stall, Unfinished,
+    ResponseBody, Socket, SocketChange, SocketEvent, Stall, Unfinished,
 };
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 use tracer_istio::gap::GapKind;
 use tracer_istio::net::{Endpoint, Ktime, Name, ZTUNNEL_MARK};
-use tracer_istio::verdict::{CandidateReason, Class};
+use tracer_istio::verdict::{CandidateReason, Class, Reason};
+use tracer_istio::walk::outcome::Outcome;
 
 /// The way in which a request failed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -423,5 +424,30 @@ impl Sighting {
                 | Sign::Unknown(_)
                 | Sign::Answer(AnswerError::UnreadReply(ReplyForm::Own | ReplyForm::MaybeForwarded))
         )
+    }
+}
+
+impl Sign {
+    /// Returns the status that this sign has if it is the answer that a simulated route prescribes. For gRPC, Envoy
+    /// sends one code for many statuses (`httpToGrpcStatus`).
+    pub(super) fn translate_answer(self, outcome: &Outcome) -> Option<u16> {
+        let status = outcome.path.proxy_answers?;
+        let code = match status {
+            400 => 13,
+            401 => 16,
+            403 => 7,
+            404 => 12,
+            429 | 502..=504 => 14,
+            _ => 2,
+        };
+        let is_fixed = outcome.reason == Reason::AnsweredByRoute && outcome.causes.is_empty();
+        match self {
+            Self::Answer(AnswerError::Response { head, grpc_status })
+                if is_fixed && grpc_status == Some(code) && !head.body.is_some_and(ResponseBody::is_phrase) =>
+            {
+                Some(head.status)
+            }
+            _ => Some(status),
+        }
     }
 }

@@ -11,8 +11,9 @@ use tracer_engine::socket::{
 };
 use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_istio::mesh::facts::{
-    Fact, GatewayServer, HttpMatch, HttpRoute, IstioGateway, L4Route, Labels, MtlsMode, RouteDestination,
-    RouteTimeouts, ServerTls, ServerTlsMode, StringMatch, Timestamp, VirtualService,
+    Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Fact, GatewayServer,
+    HttpMatch, HttpRoute, IstioGateway, L4Route, Labels, MtlsMode, RouteDestination, RouteTimeouts, ServerTls,
+    ServerTlsMode, StringMatch, Timestamp, VirtualService,
 };
 use tracer_istio::net::{CgroupId, Ktime, NetNs};
 use tracer_istio::verdict::Reason;
@@ -213,8 +214,9 @@ fn judges_the_answers_of_a_gateway_by_its_routes() {
 
 #[test]
 fn a_routes_fixed_success_does_not_hide_the_gateways_later_errors() {
-    for (is_fixed, expected) in [(true, Some(Component::Gateway)), (false, None)] {
-        let mut cluster = cluster_with_routes("HTTP");
+    let own = Some(Component::Gateway);
+    for (has_routes, is_fixed, expected) in [(true, true, own), (true, false, None), (false, true, own)] {
+        let mut cluster = if has_routes { cluster_with_routes("HTTP") } else { gateway_cluster(MtlsMode::Strict) };
         if let Some(Fact::VirtualService(routes)) = cluster.facts.last_mut().filter(|_| is_fixed) {
             routes.http[0].response = Some(200);
         }
@@ -227,6 +229,56 @@ fn a_routes_fixed_success_does_not_hide_the_gateways_later_errors() {
         let writers: Vec<_> =
             flows(&records).iter().filter_map(|flow| Some(flow.failure.as_ref()?.written_by)).collect();
         assert_eq!(writers, [expected], "{records:#?}");
+    }
+}
+
+#[test]
+fn a_routes_fixed_success_is_an_error_for_grpc() {
+    let mut cluster = cluster_with_routes("HTTP");
+    let Some(Fact::VirtualService(routes)) = cluster.facts.last_mut() else { panic!() };
+    routes.http[0].response = Some(200);
+    let mut lab = Lab::new(cluster);
+    let mut conn = open(&mut lab, outsider(1), &payloads::http("shop.example"));
+    answer(&mut lab, &mut conn, own_answer(500, None), true);
+    for event in &mut lab.wire.events {
+        if let SocketChange::Answered(Answer { error: Some(AnswerError::Response { grpc_status, .. }), .. }) =
+            &mut event.change
+        {
+            *grpc_status = Some(2);
+        }
+    }
+    let records = lab.records_of(&[GATEWAY]);
+    assert_eq!(names(flows(&records)[0]), "answered-by-route", "{records:#?}");
+}
+
+#[test]
+fn a_policy_may_deny_a_host_with_a_port_inside_tls() {
+    for (allowed, expected) in [
+        (&["shop.example"][..], "gateway-unknown-host|authorization-denied"),
+        (&["shop.example", "shop.example:*"], "gateway-unknown-host"),
+    ] {
+        let mut cluster = cluster_with_routes("HTTPS");
+        let [.., Fact::IstioGateway(gateway), Fact::VirtualService(routes)] = &mut cluster.facts[..] else { panic!() };
+        let (mode, demand) = (ServerTlsMode::Simple, tracer_istio::mesh::facts::TlsDemand::Usual);
+        gateway.servers[0].tls =
+            Some(ServerTls { mode, https_redirect: false, credentials: vec!["cert".into()], demand });
+        routes.hosts = vec!["other.example".into()];
+        let values = allowed.iter().map(|host| (*host).into()).collect();
+        let to = vec![vec![AttributeMatch { attribute: Attribute::Host, values, not_values: Vec::new() }]];
+        cluster.facts.push(Fact::AuthorizationPolicy(AuthorizationPolicy {
+            key: key("istio-ingress/hosts"),
+            selector: None,
+            targets: Vec::new(),
+            action: AuthorizationAction::Allow,
+            dry_run: false,
+            rules: vec![AuthorizationRule { to, ..AuthorizationRule::default() }],
+        }));
+        let mut lab = Lab::new(cluster);
+        let mut conn = open(&mut lab, outsider(1), &payloads::tls("shop.example"));
+        lab.wire.send(&mut conn, Sender::Server, &payloads::SERVER_HELLO);
+        lab.wire.close(&conn, Sender::Client);
+        let records = lab.records_of(&[GATEWAY]);
+        assert_eq!(names(flows(&records)[0]), expected, "{records:#?}");
     }
 }
 

@@ -8,6 +8,7 @@ use crate::failure::answers::{self, matching_timeout};
 use crate::failure::case::{Case, SLACK};
 use crate::failure::clues::ClueKind;
 use crate::failure::finding::{Finding, Time};
+use crate::failure::sign::Sign;
 use crate::record::{GatewayVisit, LegKind, PodIdentity};
 use crate::replies;
 use crate::socket::HttpResponse;
@@ -19,9 +20,10 @@ use tracer_istio::walk::outcome::{Call, CallSource, Caveat, Component, ExpectedP
 
 /// Returns `None` for an application's own 4xx.
 pub(in crate::failure) fn explain(case: &Case<'_>, gateway: &GatewayCall, head: HttpResponse) -> Option<Finding> {
-    let routes: Vec<&Outcome> = gateway.outcomes().iter().filter(|outcome| can_answer(outcome, head)).collect();
+    let sign = case.seen.sign;
+    let routes: Vec<&Outcome> = gateway.outcomes().iter().filter(|outcome| can_answer(outcome, sign, head)).collect();
     let call = Call { from: CallSource::Pod(gateway.pod.key.clone()), ..gateway.call.clone() };
-    let behind = case.at_gateway(&gateway.pod, call, routes.iter().copied().map(as_own_call).collect());
+    let behind = case.at_gateway(&gateway.pod, call, routes.iter().map(|outcome| as_own_call(outcome, sign)).collect());
     let mut finding = answers::explain_at(&behind, head)?;
     let rename = |at| if at == Component::SourceProxy { Component::Gateway } else { at };
     (finding.written_by, finding.ended_at) = (finding.written_by.map(rename), finding.ended_at.map(rename));
@@ -62,7 +64,7 @@ pub(in crate::failure) fn blame_connection(case: &Case<'_>, gateway: &GatewayCal
 }
 
 /// Returns whether this answer is possible on a route.
-fn can_answer(outcome: &Outcome, head: HttpResponse) -> bool {
+fn can_answer(outcome: &Outcome, sign: Sign, head: HttpResponse) -> bool {
     if outcome.gateways.iter().all(|passage| passage.hop.is_some()) && !ends_at_waypoint(outcome) {
         return true;
     }
@@ -72,7 +74,7 @@ fn can_answer(outcome: &Outcome, head: HttpResponse) -> bool {
         return true;
     }
     let is_unread = head.body.is_none() && head.empty_body != Some(true);
-    outcome.path.proxy_answers == Some(head.status)
+    sign.translate_answer(outcome) == Some(head.status)
         && (is_unread || head.body.filter(|body| body.is_phrase()) == phrase)
 }
 
@@ -81,7 +83,7 @@ fn ends_at_waypoint(outcome: &Outcome) -> bool {
 }
 
 /// Returns the part of an outcome that begins at the gateway.
-fn as_own_call(outcome: &Outcome) -> Outcome {
+fn as_own_call(outcome: &Outcome, sign: Sign) -> Outcome {
     let passage = passage_of(outcome);
     let reason = match outcome.reason {
         _ if passage.hop.is_some() && outcome.gateways.len() > 1 => Reason::ToGateway,
@@ -92,9 +94,8 @@ fn as_own_call(outcome: &Outcome) -> Outcome {
         captured: true,
         http_chain: passage.reads_http,
         proxies: outcome.path.proxies.iter().copied().skip_while(|at| *at != Component::Gateway).skip(1).collect(),
-        proxy_answers: outcome
-            .path
-            .proxy_answers
+        proxy_answers: sign
+            .translate_answer(outcome)
             .filter(|_| passage.hop.is_none() || outcome.gateways.len() == 1 && ends_at_waypoint(outcome)),
         hop: passage.hop.clone(),
         arrival: outcome.path.arrival.filter(|_| passage.hop.is_some()),

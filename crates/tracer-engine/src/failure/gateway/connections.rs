@@ -12,8 +12,8 @@ use crate::record::{Attribution, EvidenceKind, EvidenceLine, Failure, FlowRecord
 use crate::socket::{ClientHello, Close, FinSender, HttpResponse, Payload, Protocol, Reset};
 use std::time::Duration;
 use tracer_istio::mesh::facts::{Kind, ServerTlsMode};
-use tracer_istio::mesh::gateway::ObjectField;
 use tracer_istio::mesh::gateway::open_tls::PossibleServers;
+use tracer_istio::mesh::gateway::{ObjectField, checks_port_of_host};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::{Endpoint, Ktime, OUTSIDE_CLIENT};
 use tracer_istio::verdict::{Basis, CandidateReason, Cause, Causes, Class, Reason, Verdict};
@@ -294,9 +294,11 @@ fn reject(
                     .clone_into(&mut failure.details);
             }
             let simulated = CandidateReason { reason: *reason, cause };
-            // A gateway checks its policies before it routes.
+            // A gateway checks its policies before it routes, and the server name does not show a port in the Host.
             let is_policy = |caveat: &Caveat| matches!(caveat, Caveat::AuthorizationPolicy { .. });
-            if basis == Basis::Predicted && outcomes[0].caveats.iter().any(is_policy) {
+            let checks_port =
+                || gateway.host.as_ref().is_some_and(|host| checks_port_of_host(index, &gateway.pod, host, at));
+            if basis == Basis::Predicted && (outcomes[0].caveats.iter().any(is_policy) || checks_port()) {
                 let denial = CandidateReason { reason: Reason::AuthorizationDenied, cause: None };
                 (verdict.reason, verdict.causes) = (None, Causes::new());
                 verdict.candidates = vec![simulated.clone(), denial];

@@ -6,8 +6,8 @@ use crate::wire::{Connection, Sender, payloads};
 use tracer_engine::Input;
 use tracer_engine::record::FlowRecord;
 use tracer_engine::socket::{
-    Answer, AnswerError, ConnectError, Dialogue, Direction, Millis, Payload, Protocol, ReplyForm, SocketChange, Wait,
-    WaitStage,
+    Answer, AnswerError, ConnectError, Dialogue, Direction, HttpResponse, Millis, Payload, Protocol, ReplyForm,
+    SocketChange, Wait, WaitStage,
 };
 use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::{Attribute, AttributeMatch, AuthorizationRule, Delta, Fact, FaultAbort, Kind};
@@ -41,6 +41,27 @@ fn only_the_errors_of_the_server_are_failures() {
             let expected = has_failed.then_some((Some(Symptom::ApplicationError), 1));
             assert_eq!(found, expected.as_slice(), "{error:?} on the node of {pods:?}");
         }
+    }
+}
+
+#[test]
+fn a_fixed_response_is_named_by_its_equivalent_status() {
+    for (fixed, (status, code), is_forwarded, is_by_route) in [
+        (200, (500, 2), false, true),
+        (429, (503, 14), false, true),
+        (429, (500, 2), false, false),
+        (200, (500, 2), true, false),
+    ] {
+        let mut scene = Scene::new();
+        scene.lab.cluster.facts.push(super::replies::routes(Some(fixed), None));
+        let (app, _) = scene.kept_alive_call();
+        let (upstream_service_time, empty_body) = (Some(is_forwarded), Some(true));
+        let head = HttpResponse { status, upstream_service_time, envoy: true, empty_body, body: None };
+        let error = Some(AnswerError::Response { head, grpc_status: Some(code) });
+        let answer = Answer { direction: Direction::Received, error, waited: None, open_requests: 1, is_first: false };
+        scene.emit(app.client, SocketChange::Answered(answer));
+        let record = scene.only_failure(&[CLIENT]);
+        assert_eq!(record.verdict.reason == Some(Reason::AnsweredByRoute), is_by_route, "{fixed}: {record:#?}");
     }
 }
 
