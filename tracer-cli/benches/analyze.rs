@@ -1,10 +1,12 @@
 //! Measures how long `mesh-tracer analyze` needs for 1,000 and for 10,000 workloads, from the text of the manifests to
 //! the text of the answer. Fails if 1,000 workloads take more than a second, or ten times as many more than twelve
-//! times as long. The second limit also holds for the comparison of `impact --base`, if every Service changes.
+//! times as long. The second limit also holds for the comparison of `impact --base`, if every Service changes, and if
+//! every policy and Sidecar does.
 
 use std::fmt::Write;
 use std::time::{Duration, Instant};
 use tracer_analyze::{AnalysisOptions, analyze};
+use tracer_api::RenderImpact;
 use tracer_apps::Applications;
 use tracer_cli::command::analyze::write_answer;
 use tracer_cli::command::{ReviewFormat, ReviewOutput};
@@ -17,9 +19,11 @@ const ROUNDS: usize = 5;
 fn main() {
     let results = [[1, 1], [10, 100]]
         .map(|namespaces| compare("analyze", run_analyze, [(1000, namespaces[0]), (10_000, namespaces[1])]));
-    for (_, growth) in
-        [[1, 1], [10, 100]].map(|[few, many]| compare("impact --base", run_impact, [(1000, few), (10_000, many)]))
-    {
+    let comparisons = [[1, 1], [10, 100]].map(|[few, many]| {
+        let sizes = [(1000, few), (10_000, many)];
+        [compare("impact --base", run_impact, sizes), compare("impact --base with policies", run_on_policies, sizes)]
+    });
+    for (_, growth) in comparisons.into_iter().flatten() {
         assert!(growth <= MAX_GROWTH, "impact takes {growth:.1} times as long for ten times the workloads");
     }
     for (time, growth) in results {
@@ -61,14 +65,42 @@ fn run_analyze(text: &str, workloads: usize) -> Duration {
 
 /// Changes the port that each workload calls.
 fn run_impact(text: &str, workloads: usize) -> Duration {
-    let (changed, started) = (text.replace("port: 80,", "port: 81,"), now());
-    let [base, new] = [text, &changed]
-        .map(|text| SourceObjects::parse(&FactsLocation::Stdin, text, "default").expect("valid manifests"));
+    let (answer, time) = measure_comparison([text, &text.replace("port: 80,", "port: 81,")]);
+    assert!(answer.calls.iter().filter(|call| call.effect == "breaks").count() >= workloads);
+    time
+}
+
+/// Gives each workload three policies and a Sidecar, and then changes all their selectors and imports harmlessly.
+fn run_on_policies(text: &str, workloads: usize) -> Duration {
+    let kinds = [
+        ("security.istio.io", "AuthorizationPolicy", "selector: {matchLabels: LABELS}, rules: [{}]"),
+        ("security.istio.io", "PeerAuthentication", "selector: {matchLabels: LABELS}, mtls: {mode: STRICT}"),
+        ("networking.k8s.io", "NetworkPolicy", "podSelector: {matchLabels: LABELS}, ingress: [{}]"),
+        ("networking.istio.io", "Sidecar", "workloadSelector: {labels: LABELS}, egress: [{hosts: [./*, IMPORTS]}]"),
+    ];
+    let [base, new] = [("app", "istio-system/*"), ("name", "istio-system/*, other/*")].map(|(key, imports)| {
+        let mut all = text.to_owned();
+        for (number, head) in text.split("kind: Service\n").skip(1).filter_map(|rest| rest.lines().next()).enumerate() {
+            for (group, kind, spec) in kinds {
+                let spec = spec.replace("LABELS", &format!("{{{key}: app-{number}}}")).replace("IMPORTS", imports);
+                let _ = write!(all, "---\napiVersion: {group}/v1\nkind: {kind}\n{head}\nspec: {{{spec}}}\n");
+            }
+        }
+        all
+    });
+    let (answer, time) = measure_comparison([&base, &new]);
+    assert_eq!((answer.change.len(), &*answer.conclusion), (workloads * kinds.len(), "clear"));
+    time
+}
+
+fn measure_comparison(texts: [&str; 2]) -> (RenderImpact, Duration) {
+    let started = now();
+    let [base, new] =
+        texts.map(|text| SourceObjects::parse(&FactsLocation::Stdin, text, "default").expect("valid manifests"));
     let (istio, applications) = (&IstioInstallation::default(), Applications::built_in());
     let options = AnalysisOptions { mesh: None, istio, applications, shows_guesses: false };
     let answer = tracer_analyze::compare(&base, &new, &options).expect("an answer").answer;
-    assert!(answer.calls.iter().filter(|call| call.effect == "breaks").count() >= workloads);
-    started.elapsed()
+    (answer, started.elapsed())
 }
 
 /// Returns workloads with a Service, a ConfigMap and a ServiceMonitor each. Each calls another one, and every fourth is
@@ -116,7 +148,7 @@ spec:
   selector: {{matchLabels: {{app: {name}}}}}
   template:
     metadata:
-      labels: {{app: {name}}}
+      labels: {{app: {name}, name: {name}}}
       annotations: {{traffic.sidecar.istio.io/excludeInboundPorts: \"9090\"}}
     spec:
       volumes: [{{name: config, configMap: {{name: {name}}}}}]

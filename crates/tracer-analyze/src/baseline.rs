@@ -5,6 +5,7 @@ use crate::call::{
     ASSUMED_GATEWAY, BY_IP, CallWay, Certainty, Dialled, ImpliedCall, MESH_CLIENTS, MESHED_CLIENT, assumed_client,
 };
 use crate::chart::{Chart, describe_workload};
+use crate::check::FindingCheck;
 use crate::subject::{GapReach, Subject, name_object, name_workload};
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -114,7 +115,7 @@ impl SeenCall {
 
     fn new(chart: &Chart<'_>, index: &Index, call: &ImpliedCall) -> Self {
         let (client, object) = (&call.ways[0].client, &chart.objects[call.place.object]);
-        let mut seen = Self::without_ways(call.check.into(), chart.describe(&call.place), None);
+        let mut seen = Self::without_ways(call.check.code().into(), chart.describe(&call.place), None);
         seen.has_unknown_clients = client.name == MESH_CLIENTS || call.rule().is_some();
         seen.is_sure = seen.has_unknown_clients || call.is_sure() && !client.is_assumed;
         seen.outlives_evidence = call.rule().is_some() || object.kind() == "ServiceEntry";
@@ -150,7 +151,8 @@ impl Baseline {
 
     /// Returns whether this render has the finding too. Input that cannot be read may have changed, so `compare` judges it.
     pub(crate) fn has_finding(&self, finding: &Finding) -> bool {
-        finding.check != "input" && self.findings.get(&finding.message).is_some_and(|own| *own <= finding.severity)
+        finding.check != FindingCheck::Input.code()
+            && self.findings.get(&finding.message).is_some_and(|own| *own <= finding.severity)
     }
 
     pub(crate) fn add_call(
@@ -173,7 +175,7 @@ impl Baseline {
                 seen.ways.push(SeenWay { route, wire: way.wire, call, has_known_request: way.has_known_request });
             };
             // The clients of a Service may be in another namespace than its pods.
-            if call.check == "service" {
+            if call.check == FindingCheck::Service {
                 add(
                     MESHED_CLIENT,
                     Call { from: CallSource::Pod(assumed_client(MESHED_CLIENT)), ..way.with_any_request() },
@@ -212,7 +214,7 @@ impl Baseline {
         let way = &call.ways[0];
         let is_other =
             |own: &CallWay| own.wire != former.wire && predict(index, &own.call, NOW).class != Class::Rejected;
-        if call.ways.iter().all(is_other) && way.path.is_none() && call.check != "scrape" {
+        if call.ways.iter().all(is_other) && way.path.is_none() && call.check != FindingCheck::Scrape {
             let dialled = Dialled { host: (way.host != BY_IP).then(|| way.host.clone()), to: way.call.to };
             call.ways.extend(way.client.dial(&dialled, &[former.wire], ""));
         }

@@ -1,6 +1,7 @@
 //! A call that the manifests imply, and the ways in which its client may make it.
 
 use crate::chart::{Chart, Place, describe_workload, find_uid, pod_ip, running_containers};
+use crate::check::FindingCheck;
 use std::sync::Arc;
 use tracer_api::Severity;
 use tracer_apps::FirstBytes;
@@ -40,8 +41,7 @@ pub(crate) enum Certainty {
 
 /// A call for which the manifests have evidence.
 pub(crate) struct ImpliedCall {
-    /// The value of `Finding::check`.
-    pub(crate) check: &'static str,
+    pub(crate) check: FindingCheck,
     /// How sure it is that the call is made in one of its `ways`.
     pub(crate) certainty: Certainty,
     pub(crate) place: Place,
@@ -156,7 +156,7 @@ impl Certainty {
 
 impl ImpliedCall {
     pub(crate) fn new(
-        (check, certainty): (&'static str, Certainty),
+        (check, certainty): (FindingCheck, Certainty),
         place: Place,
         message: String,
         server: String,
@@ -269,7 +269,7 @@ pub(crate) fn first_bytes_of(protocol: Protocol) -> Option<FirstBytes> {
 
 /// Gives each call the user ID of its client, if all containers of that client have the same one.
 pub(crate) fn add_user_ids(chart: &Chart<'_>, index: &Index, calls: &mut [ImpliedCall]) {
-    let calls = calls.iter_mut().filter(|call| call.check != "service" && call.rule().is_none());
+    let calls = calls.iter_mut().filter(|call| call.check != FindingCheck::Service && call.rule().is_none());
     for way in calls.flat_map(|call| &mut call.ways).filter(|way| way.call.uid.is_none()) {
         let CallSource::Pod(key) = &way.call.from else { continue };
         let Some(at) = index.known_pod(key).and_then(|pod| chart.find_workload(pod)) else { continue };

@@ -175,6 +175,20 @@ impl ChartWorkload<'_> {
         &self.pods[0].key.namespace
     }
 
+    /// Returns the three probes of each container. One that is not set is null.
+    pub(crate) fn list_probes(&self) -> impl Iterator<Item = &Value> {
+        let keys = ["readinessProbe", "livenessProbe", "startupProbe"];
+        running_containers(self.template).flat_map(move |(_, container)| keys.map(|key| &container[key]))
+    }
+
+    /// Returns the ports that the kubelet probes, also those that a probe has by name.
+    pub(crate) fn list_probed_ports(&self) -> impl Iterator<Item = u16> {
+        let ports =
+            self.list_probes().flat_map(|probe| ["httpGet", "tcpSocket", "grpc"].map(|key| &probe[key]["port"]));
+        let by_name = |port: &Value| Some(self.ports.iter().find(|declared| *port == declared.name)?.number);
+        ports.filter_map(move |port| port_number(port).or_else(|| by_name(port)))
+    }
+
     /// Returns a merge patch that sets these fields of the pod template.
     pub(crate) fn patch_template(&self, fields: Value) -> Value {
         let parents = self.pointer.rsplit('/').filter(|field| !field.is_empty());

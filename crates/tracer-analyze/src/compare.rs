@@ -18,6 +18,7 @@ use crate::NOW;
 use crate::baseline::{Baseline, CallKey};
 use crate::call::MESH_CLIENTS;
 use crate::chart::{Chart, describe_object, locate};
+use crate::check::FindingCheck;
 use crate::merge::merge_findings;
 use crate::report::{Analysis, list_names, new_finding};
 use crate::subject::name_workload;
@@ -76,7 +77,7 @@ pub(crate) fn judge(
         .collect();
     let described: HashSet<&String> = change.iter().map(|change| &change.object).collect();
     findings.retain(|finding| {
-        finding.check != "input"
+        finding.check != FindingCheck::Input.code()
             || described.contains(&finding.object)
             || !base.seen.findings.contains_key(&finding.message)
     });
@@ -194,7 +195,7 @@ fn list_affected(
             to: lost.host.to_string(),
             port: lost.port,
             path: None,
-            check: "service".into(),
+            check: FindingCheck::Service.code().into(),
             place,
             before: before.map(Into::into),
             after: None,
@@ -294,7 +295,13 @@ fn add_breaks(mut findings: Vec<Finding>, calls: &[AffectedCall]) -> Vec<Finding
                 cause: line.after.as_ref().and_then(|after| after.cause.clone()),
                 explanation: (*explanation).to_owned(),
                 about: line.about.clone(),
-                ..new_finding(Severity::Error, "", (line.place.clone(), object.clone()), message, UNDO)
+                ..new_finding(
+                    Severity::Error,
+                    FindingCheck::Service,
+                    (line.place.clone(), object.clone()),
+                    message,
+                    UNDO,
+                )
             };
             added.push((format!("{:?}", line.about), finding));
         }

@@ -3,6 +3,7 @@
 use crate::NOW;
 use crate::call::{ASSUMED_GATEWAY, MESHED_CLIENT, PLAIN_CLIENT};
 use crate::chart::{describe_object, locate};
+use crate::check::FindingCheck;
 use crate::input_gaps::InputGaps;
 use crate::report::{AnalysisReport, list_names, new_finding};
 use serde_json::{Value, json};
@@ -134,7 +135,13 @@ fn report_mistakes(object: &SourceObject, report: &mut AnalysisReport) {
     for mistake in object.mistakes() {
         let place = ManifestPlace { line: mistake.line, ..locate(object, "", None) };
         let (message, remedy) = (format!("{}: {}.", mistake.object, mistake.why), format!("{}.", mistake.fix));
-        report.add(new_finding(Severity::Error, "input", (place, describe_object(object)), message, &remedy));
+        report.add(new_finding(
+            Severity::Error,
+            FindingCheck::Input,
+            (place, describe_object(object)),
+            message,
+            &remedy,
+        ));
     }
 }
 

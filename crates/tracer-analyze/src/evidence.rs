@@ -3,14 +3,15 @@
 use crate::NOW;
 use crate::address::UNKNOWN;
 use crate::call::{first_bytes_of, is_metrics_port};
-use crate::chart::{Chart, pod_ip, port_number, running_containers, text};
+use crate::chart::{Chart, pod_ip, port_number, split_image, text};
+use crate::input::find_operated_namespace;
 use crate::members::{Member, find_members};
 use crate::settings::Settings;
 use std::collections::HashSet;
 use tracer_apps::{Applications, FirstBytes};
 use tracer_istio::explain::find_server_first_protocol;
 use tracer_istio::mesh::dns::{self, NameAnswer, NameFault, NameResolution, ServiceName, cluster_domain};
-use tracer_istio::mesh::facts::{ObjectKey, Pod};
+use tracer_istio::mesh::facts::{Kind, ObjectKey, Pod};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::mesh::protocol::Protocol;
 use tracer_istio::mesh::registry::RegistryService;
@@ -28,7 +29,8 @@ pub(crate) struct Evidence<'e> {
     pub(crate) settings: &'e [Settings<'e>],
     /// For each workload of `chart`.
     pub(crate) members: Vec<Vec<Member<'e>>>,
-    /// The namespaces that the manifests create, without an operator's object. The manifests have all of their Services.
+    /// The namespaces that the manifests create, with Services and without an operator's object. The manifests have all
+    /// of their Services.
     pub(crate) namespaces: HashSet<&'e str>,
     /// The namespace and the name of each workload whose replicas an autoscaler sets.
     pub(crate) autoscaled: HashSet<(&'e str, &'e str)>,
@@ -93,12 +95,15 @@ impl<'e> Evidence<'e> {
         }
         let (mut namespaces, mut autoscaled) = (HashSet::new(), HashSet::new());
         for object in chart.objects {
-            namespaces.extend((object.kind() == "Namespace").then(|| object.name()));
+            let is_service = object.fact_kind() == Some(Kind::Service);
+            let namespace =
+                Some(object.namespace()).filter(|name| is_service && chart.find("Namespace", "", name).is_some());
+            namespaces.extend(namespace);
             let scaled = object.value["spec"]["scaleTargetRef"]["name"].as_str();
             autoscaled.extend(scaled.map(|name| (object.namespace(), name)));
         }
-        for object in chart.objects.iter().filter(|object| !crate::input::is_understood(object)) {
-            namespaces.remove(object.namespace());
+        for namespace in chart.objects.iter().filter_map(find_operated_namespace) {
+            namespaces.remove(namespace.as_str());
         }
         Self { chart, index, table, settings, members, namespaces, autoscaled }
     }
@@ -121,6 +126,12 @@ impl<'e> Evidence<'e> {
             let mut words = usual?.ports.iter().filter(|row| !row.unchecked).flat_map(|row| &row.words);
             words.any(|word| name.contains(word)).then_some(FirstBytes::ServerFirst)
         };
+        let by_image = || {
+            let declared = workload?.ports.iter().find(|declared| declared.number == port)?;
+            let image = split_image(declared.container).0.rsplit('/').next()?;
+            let mut rows = table.ports_with(port).map(|(_, row)| row).filter(|row| !row.unchecked);
+            rows.find(|row| row.words.iter().any(|word| word == image))?.sends.filter(|wire| *wire == FirstBytes::Tcp)
+        };
         let by_service = || {
             let ports = index.services_with_endpoint(pod_ip(pod)).filter(|(_, _, target)| *target == port);
             let declared = ports.filter_map(|(service, own, _)| Some((&service.key, first_bytes_of(own.protocol)?)));
@@ -136,7 +147,9 @@ impl<'e> Evidence<'e> {
             _ => wire,
         };
         let known = self.find_probed_wire(pod, port).or_else(|| self.find_member_wire(pod, port).map(with_tls));
-        if let Some(wire) = known.or_else(by_both) {
+        if let Some(wire) =
+            known.or_else(by_both).or_else(|| by_image().filter(|_| by_service() != Some(FirstBytes::Tls)))
+        {
             return vec![wire];
         }
         // The default port of a scheme such as `postgres` casts doubt on a declaration as HTTP.
@@ -164,10 +177,7 @@ impl<'e> Evidence<'e> {
         let name = workload.ports.iter().find(|own| own.number == port).map_or("", |own| own.name);
         let is_port =
             |value: &serde_json::Value| port_number(value) == Some(port) || !name.is_empty() && text(value) == name;
-        let containers = running_containers(workload.template);
-        let mut probes =
-            containers.flat_map(|(_, own)| ["readinessProbe", "livenessProbe", "startupProbe"].map(|key| &own[key]));
-        probes.find_map(|probe| match &probe["httpGet"] {
+        workload.list_probes().find_map(|probe| match &probe["httpGet"] {
             get if is_port(&get["port"]) && get["scheme"] == "HTTPS" => Some(FirstBytes::Tls),
             get if is_port(&get["port"]) => Some(FirstBytes::Http),
             _ => is_port(&probe["grpc"]["port"]).then_some(FirstBytes::Grpc),

@@ -11,9 +11,9 @@ mod judge;
 mod scrapes;
 
 use crate::NOW;
-use crate::analyzers::routes;
 use crate::call::{BY_IP, CallDetail, Certainty, ImpliedCall};
 use crate::chart::{Chart, pod_ip};
+use crate::check::FindingCheck;
 use crate::report::AnalysisReport;
 use fixes::FixPlanner;
 use judge::{FailedWay, judge};
@@ -56,9 +56,9 @@ pub(crate) fn simulate(chart: &Chart<'_>, index: &mut Index, mut calls: Vec<Impl
         let port = (&way.client.name, &call.server, (&way.host, &way.path), way.call.to, verdict.reason);
         // Another finding about this address says as much as one about its unknown clients.
         let known = failed_addresses.get(&(way.call.to, verdict.reason)).filter(|known| **known <= severity);
-        let has_own_place = call.check == "scrape" || call.rule().is_some();
+        let has_own_place = call.check == FindingCheck::Scrape || call.rule().is_some();
         if !failed_ports.insert((port, has_own_place.then_some(&call.place)))
-            || known.is_some() && call.check == "service"
+            || known.is_some() && call.check == FindingCheck::Service
         {
             continue;
         }
@@ -131,14 +131,18 @@ fn find_distinct<'c>(index: &Index, calls: &'c [ImpliedCall]) -> Vec<&'c Implied
         let first = &call.ways[0];
         let port = (&first.client.name, &call.server, first.call.to.port);
         // A guess about the peers adds nothing where the manifests show how they call this port.
-        let is_guess = call.check == "peers" && call.certainty != Certainty::Sure;
+        let is_guess = call.check == FindingCheck::Peers && call.certainty != Certainty::Sure;
         let route = match first.wire {
             FirstBytes::Tcp | FirstBytes::ServerFirst if index.pod_at(first.call.to.ip, NOW).is_some() => BY_IP,
-            _ => first.host.split_once('.').filter(|_| call.check == "peers").map_or(&*first.host, |(_, rest)| rest),
+            _ => first
+                .host
+                .split_once('.')
+                .filter(|_| call.check == FindingCheck::Peers)
+                .map_or(&*first.host, |(_, rest)| rest),
         };
-        let has_own_request = call.check == routes::CHECK || matches!(call.detail, CallDetail::Correction(..));
+        let has_own_request = call.check == FindingCheck::Route || matches!(call.detail, CallDetail::Correction(..));
         let request = has_own_request.then_some((&first.call.request, &first.call.sends));
-        let source = (call.check == "scrape").then_some(&call.place);
+        let source = (call.check == FindingCheck::Scrape).then_some(&call.place);
         if !(is_guess && evident.contains(&port))
             && seen.insert((port, route, first.wire, first.call.circumstances, request, source))
         {

@@ -28,7 +28,7 @@ fn is_simulated(object: &SourceObject) -> bool {
 }
 
 /// Returns whether the object is simulated, is evidence of calls, or makes no pods.
-pub(crate) fn is_understood(object: &SourceObject) -> bool {
+fn is_understood(object: &SourceObject) -> bool {
     let group = object.group();
     is_simulated(object)
         || PASSIVE_GROUPS.contains(&group)
@@ -36,6 +36,12 @@ pub(crate) fn is_understood(object: &SourceObject) -> bool {
         || group.ends_with(".istio.io")
         || is_monitor(object)
         || object.kind() == "PrometheusRule"
+}
+
+/// Returns the namespace in which an operator may make pods, Services or rules from the object.
+pub(crate) fn find_operated_namespace(object: &SourceObject) -> Option<Name> {
+    let target = || object.to_wrapper().and_then(|wrapper| wrapper.namespace);
+    (!is_understood(object)).then(|| target().unwrap_or_else(|| object_name(object.namespace())))
 }
 
 pub(crate) fn report_foreign_files(files: &[ForeignFile], report: &mut AnalysisReport) {

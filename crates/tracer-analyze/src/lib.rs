@@ -7,7 +7,7 @@
 //! | `chart` | the objects and workloads of the manifests, and places in them |
 //! | `settings`, `address` | the values of a container's configuration, and the addresses among them |
 //! | `members` | the containers that run an application of the table in `tracer-apps` |
-//! | `evidence`, `call` | what an analyzer gets, and the calls that it returns |
+//! | `evidence`, `call`, `check` | what an analyzer gets, and the calls that it returns |
 //! | `analyzers` | the list of analyzers, one for each kind of evidence |
 //! | `findings` | simulates the calls, and plans their fixes |
 //! | `report`, `merge` | collect the findings, and join those with one cause |
@@ -18,6 +18,7 @@ mod analyzers;
 mod baseline;
 mod call;
 mod chart;
+mod check;
 mod compare;
 mod deploy;
 mod evidence;

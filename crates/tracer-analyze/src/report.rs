@@ -3,6 +3,7 @@
 use crate::baseline::Baseline;
 use crate::call::ImpliedCall;
 use crate::chart::{Chart, describe_object, locate};
+use crate::check::FindingCheck;
 use crate::merge::merge_findings;
 use crate::subject::{GapReach, Subject, identify_caveat};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -56,14 +57,14 @@ pub(crate) struct AnalysisReport {
 /// Returns a finding without a call or a fix.
 pub(crate) fn new_finding(
     severity: Severity,
-    check: &'static str,
+    check: FindingCheck,
     (place, object): (ManifestPlace, String),
     message: String,
     remedy: &str,
 ) -> Finding {
     Finding {
         severity,
-        check: check.into(),
+        check: check.code().into(),
         place,
         object,
         message,
@@ -154,7 +155,7 @@ impl AnalysisReport {
     pub(crate) fn add_unread(&mut self, object: &SourceObject, why: &str) {
         let at = (locate(object, "", None), describe_object(object));
         let remedy = "Correct the manifest. The calls that depend on it are not checked.";
-        self.add(new_finding(Severity::Error, "input", at, format!("Cannot read {why}."), remedy));
+        self.add(new_finding(Severity::Error, FindingCheck::Input, at, format!("Cannot read {why}."), remedy));
     }
 
     pub(crate) fn has_findings(&self) -> bool {

@@ -5,6 +5,7 @@ use super::text::{BOLD, DIM, class_style, count, describe_reason, paint, write_w
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::{self, Write};
 use tracer_api::{Coverage, Finding, FindingCall, Gap, ManifestChange, ManifestPlace, PatchedVerdict, Severity};
+use tracer_istio::verdict::Class;
 
 /// The largest number of further places, and of calls, that the text shows for one finding. JSON has all.
 const MAX_PLACES: usize = 4;
@@ -154,7 +155,7 @@ fn write_finding<'f>(
         let path = path.as_deref().unwrap_or_default();
         let sends: Vec<&str> =
             same.iter().map(|call| if call.send == "none" { "server first" } else { &*call.send }).collect();
-        let arrow = if class == "rejected" { "--X" } else { "--?" };
+        let arrow = if class == Class::Rejected.code() { "--X" } else { "--?" };
         let server = server.as_ref().filter(|own| *own != from).map(|own| format!(" of {own}")).unwrap_or_default();
         writeln!(out, "    {from} {arrow} {host}:{port}{path}{server} ({})", sends.join(" or "))?;
     }

@@ -2,6 +2,7 @@
 
 use crate::call::ImpliedCall;
 use crate::chart::{pod_ip, port_number, running_containers, text};
+use crate::check::FindingCheck;
 use crate::evidence::Evidence;
 use crate::report::{AnalysisReport, new_finding};
 use std::collections::BTreeSet;
@@ -38,7 +39,7 @@ pub(super) fn report_findings(evidence: &Evidence<'_>, report: &mut AnalysisRepo
                     reason: Some(reason.code().into()),
                     cause: Some(cause.code().into()),
                     explanation: texts.explanation.to_owned(),
-                    ..new_finding(Severity::Hint, "network-policy", place(), message, texts.remedy)
+                    ..new_finding(Severity::Hint, FindingCheck::NetworkPolicy, place(), message, texts.remedy)
                 },
             );
         }
@@ -49,7 +50,7 @@ pub(super) fn report_findings(evidence: &Evidence<'_>, report: &mut AnalysisRepo
                 && seen.insert(&service.key)
             {
                 let message = format!("For calls to {}, {loss}.", service.display_name());
-                report.add_about(&loss, new_finding(Severity::Hint, "waypoint", place(), message, remedy));
+                report.add_about(&loss, new_finding(Severity::Hint, FindingCheck::Waypoint, place(), message, remedy));
             }
         }
     }

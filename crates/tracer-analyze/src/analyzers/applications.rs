@@ -4,6 +4,7 @@ use crate::NOW;
 use crate::address::{Address, UNKNOWN};
 use crate::call::{ANY_PORT, CallDetail, Certainty, Client, Dialled, ImpliedCall};
 use crate::chart::ChartWorkload;
+use crate::check::FindingCheck;
 use crate::evidence::{Evidence, resolve};
 use crate::members::{Member, MemberPort};
 use crate::report::{AnalysisReport, new_finding};
@@ -125,7 +126,8 @@ fn call_member(
         let remedy =
             format!("Choose the port with `{key}`, and declare it as TCP in a headless Service that selects the pods.");
         let severity = certainty.max(Certainty::sure_if(!server.container.is_partial)).severity();
-        let finding = new_finding(severity, "peers", evidence.chart.describe(&server.place), message, &remedy);
+        let finding =
+            new_finding(severity, FindingCheck::Peers, evidence.chart.describe(&server.place), message, &remedy);
         if verdict.class == Class::Rejected {
             let explanation = "No Service can declare a random port, so a call to it fails.".to_owned();
             let (reason, cause) =
@@ -141,7 +143,8 @@ fn call_member(
         .map_or(&server.place, |own| &own.place)
         .clone();
     let message = format!("{subject}, and {when}other members call its pods by {how}.{doubt}");
-    let call = ImpliedCall::new(("peers", certainty), place, message, workload.name.clone(), ways).about(name);
+    let call =
+        ImpliedCall::new((FindingCheck::Peers, certainty), place, message, workload.name.clone(), ways).about(name);
     Some(ImpliedCall { detail: CallDetail::KnownPort, ..call })
 }
 
@@ -199,7 +202,7 @@ fn report_missing_address(
         reason: Some(reason.code().into()),
         cause: cause.map(|cause| cause.code().into()),
         explanation: reason_text(reason, cause).explanation.to_owned(),
-        ..new_finding(severity, "peers", evidence.chart.describe(&member.place), message, &remedy)
+        ..new_finding(severity, FindingCheck::Peers, evidence.chart.describe(&member.place), message, &remedy)
     };
     report.add_about(&entry.name, finding);
 }

@@ -2,7 +2,8 @@
 
 use crate::NOW;
 use crate::chart::{Chart, Place, describe_object};
-use crate::input::is_understood;
+use crate::check::FindingCheck;
+use crate::evidence::Evidence;
 use crate::namespaces::find_similar;
 use crate::report::{AnalysisReport, new_finding};
 use std::collections::{HashMap, HashSet};
@@ -22,16 +23,16 @@ pub(super) struct DestinationJudge<'j> {
     check: DestinationCheck<'j>,
     /// The names of the manifests' Services, by their namespace.
     services: HashMap<&'j str, Vec<Name>>,
-    /// The namespaces with an object from which an operator may make Services, pods or rules.
-    operated: HashSet<Name>,
+    /// The namespaces of which the manifests have all Services.
+    whole: &'j HashSet<&'j str>,
     /// The hosts to which the routes of the manifests lead.
     routed: HashSet<Name>,
     has_mesh: bool,
 }
 
 impl<'j> DestinationJudge<'j> {
-    pub(super) fn new(chart: &'j Chart<'j>, index: &'j Index, has_mesh: bool) -> Self {
-        let (mut services, mut operated) = (HashMap::<_, Vec<_>>::new(), HashSet::new());
+    pub(super) fn new(evidence: &'j Evidence<'j>, has_mesh: bool) -> Self {
+        let (chart, index, mut services) = (evidence.chart, evidence.index, HashMap::<_, Vec<_>>::new());
         let (check, mut routed) = (DestinationCheck::new(index, NOW), HashSet::new());
         for object in chart.objects {
             if let Some(kind) = object.fact_kind().filter(|kind| kind.is_route()) {
@@ -39,13 +40,9 @@ impl<'j> DestinationJudge<'j> {
                 routed.extend(check.list_destinations(kind, &key).into_iter().map(|to| to.host));
             } else if object.fact_kind() == Some(Kind::Service) {
                 services.entry(object.namespace()).or_default().push(tracer_text::object_name(object.name()));
-            } else if !is_understood(object) {
-                operated.insert(
-                    object.to_wrapper().and_then(|wrapper| wrapper.namespace).unwrap_or(object.namespace().into()),
-                );
             }
         }
-        Self { chart, index, check, services, operated, routed, has_mesh }
+        Self { chart, index, check, services, whole: &evidence.namespaces, routed, has_mesh }
     }
 
     /// Returns whether one of the destinations fails, whatever other manifests have.
@@ -57,13 +54,8 @@ impl<'j> DestinationJudge<'j> {
         let (DestinationFault::Service(host) | DestinationFault::PodsOfSubset(host, _)) = fault else { return true };
         let [name, namespace, ..] = host.split('.').collect::<Vec<_>>()[..] else { return false };
         let names = self.services.get(namespace).map_or(&[][..], Vec::as_slice);
-        // Manifests that create a namespace have all of its Services.
-        let is_whole = || {
-            !names.is_empty()
-                && !self.operated.contains(namespace)
-                && self.chart.find("Namespace", "", namespace).is_some()
-                && *host == self.index.domain().resolve_short_name(name, namespace)
-        };
+        let is_whole =
+            || self.whole.contains(namespace) && *host == self.index.domain().resolve_short_name(name, namespace);
         let is_unrouted =
             |name: &&Name| !self.routed.contains(&self.index.domain().resolve_short_name(name, namespace));
         let is_misspelt = || {
@@ -88,7 +80,7 @@ impl<'j> DestinationJudge<'j> {
                     reason: Some(Reason::NoHealthyUpstream.code().into()),
                     cause: (!matches!(fault, DestinationFault::PodsOfSubset(..)))
                         .then(|| Cause::BackendMissing.code().into()),
-                    ..new_finding(Severity::Error, "route", self.chart.describe(place), message, remedy)
+                    ..new_finding(Severity::Error, FindingCheck::Route, self.chart.describe(place), message, remedy)
                 });
             }
         }

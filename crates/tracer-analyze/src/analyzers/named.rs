@@ -9,6 +9,7 @@ use crate::NOW;
 use crate::address::{Address, UNKNOWN};
 use crate::call::{BY_IP, CallDetail, CallWay, Certainty, Client, Dialled, ImpliedCall, is_metrics_port};
 use crate::chart::{ChartWorkload, describe_workload, pod_ip};
+use crate::check::FindingCheck;
 use crate::evidence::{Evidence, NamedService};
 use crate::members::Member;
 use crate::report::{AnalysisReport, new_finding};
@@ -23,7 +24,7 @@ use tracer_istio::mesh::index::Index;
 use tracer_istio::mesh::protocol::Protocol;
 use tracer_istio::net::Endpoint;
 use tracer_istio::predict::predict;
-use tracer_istio::verdict::Class;
+use tracer_istio::verdict::{Class, Reason};
 use tracer_istio::walk::outcome::{ClientBytes, MaybeKnown};
 
 /// Parts of the keys whose addresses are not called.
@@ -170,7 +171,15 @@ fn weigh_shared(index: &Index, calls: &mut [ImpliedCall], positions: &[usize]) {
         for at in failing {
             add_doubt(&mut calls[at], "Other workloads share that configuration, so this one may not use the host.");
         }
+    } else if positions.iter().flat_map(|at| &calls[*at].ways).all(|way| is_denied(index, way)) {
+        for at in failing {
+            calls[at].ways.iter_mut().for_each(|way| way.client.is_assumed = false);
+        }
     }
+}
+
+fn is_denied(index: &Index, way: &CallWay) -> bool {
+    predict(index, &way.call, NOW).reason == Some(Reason::AuthorizationDenied)
 }
 
 fn always_fails(index: &Index, call: &ImpliedCall) -> bool {
@@ -250,8 +259,13 @@ impl<'s> NameSearch<'s> {
             send: self.address.first_bytes(self.evidence.table).unwrap_or(FirstBytes::Tcp).code().into(),
             class: Class::Rejected.code().into(),
         };
-        let finding =
-            new_finding(severity, "address", self.evidence.chart.describe(&self.setting.place), message, remedy);
+        let finding = new_finding(
+            severity,
+            FindingCheck::Address,
+            self.evidence.chart.describe(&self.setting.place),
+            message,
+            remedy,
+        );
         Finding { calls: Vec::from_iter(port.map(call)), ..finding }
     }
 
@@ -424,7 +438,8 @@ impl<'s> NameSearch<'s> {
             servers.first().map_or_else(|| format!("Service {}", service.key), |(pod, _)| describe_workload(pod));
         // A workload that knows the name of its own Service may only pass it on.
         let certainty = if is_peer || !is_own { certainty } else { Certainty::Guess };
-        let (check, topic) = (if is_peer { "peers" } else { "address" }, format!("{} {ports:?}", service.key));
+        let (check, topic) =
+            (if is_peer { FindingCheck::Peers } else { FindingCheck::Address }, format!("{} {ports:?}", service.key));
         let mut call = ImpliedCall::new((check, certainty), setting.place.clone(), message, server, ways).about(topic);
         if let Some(request) = &setting.request {
             send_as_proxy(&mut call, request, &workload.name);
@@ -451,8 +466,14 @@ impl<'s> NameSearch<'s> {
             let message =
                 format!("{server_name} advertises its pod IP ({}) on the port that {client} calls.", advertised.key);
             let ways = Client::of_pod(&self.workload.pods[0]).dial(&Dialled::pod_ip(server, port), &wires, "");
-            ImpliedCall::new(("address", certainty), advertised.place.clone(), message, server_name.clone(), ways)
-                .about(server_name)
+            ImpliedCall::new(
+                (FindingCheck::Address, certainty),
+                advertised.place.clone(),
+                message,
+                server_name.clone(),
+                ways,
+            )
+            .about(server_name)
         };
         self.advertised[at].iter().filter(|own| own.is_certain && own.ports == [port]).map(call).collect()
     }

@@ -6,6 +6,7 @@ use crate::call::{CallDetail, Certainty, Client, Dialled, ImpliedCall, PLAIN_CLI
 use crate::chart::{
     Chart, ChartWorkload, Place, describe_object, describe_workload, items, port_number, running_containers, text,
 };
+use crate::check::FindingCheck;
 use crate::evidence::Evidence;
 use crate::report::AnalysisReport;
 use serde_json::Value;
@@ -87,7 +88,7 @@ fn find_probes(workload: &ChartWorkload<'_>, index: &Index) -> Vec<ImpliedCall> 
             let Some(number) = port_number(port).or_else(named) else { continue };
             calls.push(
                 ImpliedCall::new(
-                    ("probe", Certainty::Sure),
+                    (FindingCheck::Probe, Certainty::Sure),
                     workload.place(&format!("{pointer}/{field}")),
                     format!(
                         "{} {cause}, so the kubelet calls its {field} directly. {remedy}, the probe needs no fix.",
@@ -129,7 +130,7 @@ fn call_webhook(chart: &Chart<'_>, index: &Index, place: Place, report: &mut Ana
     let server = endpoints.iter().find_map(|endpoint| endpoint.pod);
     Some(
         ImpliedCall::new(
-            ("webhook", Certainty::Sure),
+            (FindingCheck::Webhook, Certainty::Sure),
             place,
             format!("{} makes the API server, which is outside the mesh, call Service {key}.", describe_object(object)),
             server.map_or_else(|| format!("Service {key}"), |pod| describe_workload(pod)),
@@ -177,7 +178,7 @@ fn call_ports(
         let (pod, target) = index.endpoints(service, port, NOW).iter().find_map(|own| Some((own.pod?, own.port)))?;
         (*pod.enrolment != Enrolment::Gateway).then(|| {
             let call = ImpliedCall::new(
-                ("ingress", Certainty::Likely),
+                (FindingCheck::Ingress, Certainty::Likely),
                 place.clone(),
                 message.to_owned(),
                 describe_workload(pod),

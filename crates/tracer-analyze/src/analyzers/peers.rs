@@ -4,6 +4,7 @@
 use crate::NOW;
 use crate::call::{ANY_PORT, Certainty, Client, Dialled, ImpliedCall, is_metrics_port};
 use crate::chart::{ChartWorkload, Place, items, pod_ip, port_number, split_image};
+use crate::check::FindingCheck;
 use crate::evidence::Evidence;
 use crate::report::{AnalysisReport, new_finding};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -217,7 +218,7 @@ impl PeerSearch<'_> {
             reason: verdict.reason.map(|reason| reason.code().into()),
             cause: verdict.cause().map(|cause| cause.code().into()),
             explanation: "A call to an undeclared port of these pods fails.".to_owned(),
-            ..new_finding(severity, "peers", self.evidence.chart.describe(own.place), message, remedy)
+            ..new_finding(severity, FindingCheck::Peers, self.evidence.chart.describe(own.place), message, remedy)
         };
         report.add_about(own.key, finding);
     }
@@ -248,7 +249,7 @@ impl PeerSearch<'_> {
                 Client::of_pod(client).dial(&Dialled::pod_ip(server, *port), &wires, "")
             });
             ImpliedCall::new(
-                ("peers", certainty),
+                (FindingCheck::Peers, certainty),
                 advertised.place.clone(),
                 message.clone(),
                 workload.name.clone(),
@@ -300,7 +301,7 @@ impl PeerSearch<'_> {
                 ),
             };
             let ways = addresses.iter().flat_map(|dialled| Client::of_pod(client).dial(dialled, &wires, "")).collect();
-            ImpliedCall::new(("peers", certainty), place, message, workload.name.clone(), ways)
+            ImpliedCall::new((FindingCheck::Peers, certainty), place, message, workload.name.clone(), ways)
                 .about(format!("port {number}"))
         };
         self.ports.iter().filter(|(_, port)| may_have_peers || port.peer_name.is_some()).map(call).collect()

@@ -2,6 +2,7 @@
 
 use crate::call::{CallWay, ImpliedCall};
 use crate::chart::Chart;
+use crate::check::FindingCheck;
 use crate::report::{AnalysisReport, new_finding};
 use std::collections::HashSet;
 use tracer_api::{Finding, Gap, Severity};
@@ -50,7 +51,13 @@ pub(super) fn report_cut_lifelines(
                 remedy,
                 Finding {
                     reason: Some(Reason::NetworkPolicyDenied.code().into()),
-                    ..new_finding(severity, "network-policy", chart.describe(&workload.place("")), message, remedy)
+                    ..new_finding(
+                        severity,
+                        FindingCheck::NetworkPolicy,
+                        chart.describe(&workload.place("")),
+                        message,
+                        remedy,
+                    )
                 },
             );
         }
@@ -59,7 +66,11 @@ pub(super) fn report_cut_lifelines(
 
 /// Returns what the AuthorizationPolicies for a namespace look at. With a pod, those for other pods are left out.
 fn list_attributes<'i>(index: &'i Index, namespace: &str, pod: Option<&'i Pod>) -> impl Iterator<Item = &'i Attribute> {
-    let policies = [namespace, &index.mesh_config(None).root_namespace].map(|name| index.authorization_policies(name));
+    let find = |name: &str| match pod {
+        Some(pod) => index.authorization_policies_for(name, &pod.labels),
+        None => index.authorization_policies(name).iter().map(AsRef::as_ref).collect(),
+    };
+    let policies = [namespace, &index.mesh_config(None).root_namespace].map(find);
     let policies = policies.into_iter().flatten().filter(move |policy| {
         !policy.targets.is_empty()
             || policy.selector.as_ref().zip(pod).is_none_or(|(selector, pod)| selector.selects(&pod.labels))

@@ -1,13 +1,14 @@
 //! Derives a call for each rule of a route, and reports the Gateways and routes that get none.
 
 use super::destinations::DestinationJudge;
-use super::policies::has_open_rules;
+use super::policies::{has_address_rules, has_open_rules};
 use crate::NOW;
 use crate::call::{
     ASSUMED_GATEWAY, CallDetail, CallWay, Certainty, Client, Dialled, ImpliedCall, MESHED_CLIENT, RuleOrigin,
     assumed_client, first_bytes_of,
 };
 use crate::chart::{Chart, Place, describe_object, describe_workload, text};
+use crate::check::FindingCheck;
 use crate::evidence::Evidence;
 use crate::report::{AnalysisReport, new_finding};
 use crate::subject::Subject;
@@ -15,18 +16,18 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use tracer_api::{Finding, Gap, ObjectName, Severity};
 use tracer_apps::FirstBytes;
 use tracer_istio::assumed::OUTSIDE_ADDRESS;
+use tracer_istio::fix::denies_every_request;
 use tracer_istio::gap::GapKind;
-use tracer_istio::gateway_calls::{MeshRouteCall, RouteCall, find_mesh_route_calls, find_route_calls};
+use tracer_istio::gateway_calls::{
+    MeshRouteCall, RouteCall, ShadowedRule, find_mesh_route_calls, find_route_calls, find_shadowed_rules,
+};
 use tracer_istio::mesh::facts::{Enrolment, Kind, ObjectKey};
 use tracer_istio::mesh::gateway::ObjectField;
 use tracer_istio::mesh::gateway::orphans::{Orphan, OrphanFault, find_orphans};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::{Endpoint, Name};
-use tracer_istio::verdict::{Cause, Class, Reason};
+use tracer_istio::verdict::{Cause, Class, Reason, Security};
 use tracer_istio::walk::outcome::{Call, CallSource, ClientBytes, HopTarget, Outcome};
-
-/// The value of `Finding::check`.
-pub(crate) const CHECK: &str = "route";
 
 /// The position of each Gateway, route, grant and Service of the manifests, and of a DestinationRule for each host.
 struct RoutingObjects(BTreeMap<(Kind, ObjectKey), usize>, HashMap<Name, usize>);
@@ -94,8 +95,9 @@ impl RoutingObjects {
 pub(super) fn find_calls(evidence: &Evidence<'_>, report: &mut AnalysisReport) -> Vec<ImpliedCall> {
     let Evidence { chart, index, .. } = *evidence;
     let objects = RoutingObjects::new(chart, index);
-    let destinations = DestinationJudge::new(chart, index, report.has_mesh);
+    let destinations = DestinationJudge::new(evidence, report.has_mesh);
     let foreign = report_orphans(chart, index, &objects, report);
+    report_shadowed_rules(chart, index, &objects, report);
     let (mut calls, mut inexact) = (Vec::new(), Vec::new());
     let (of_gateways, mut ports) = (find_route_calls(index, NOW), HashMap::<_, HashSet<u16>>::new());
     for derived in &of_gateways {
@@ -123,7 +125,7 @@ pub(super) fn find_calls(evidence: &Evidence<'_>, report: &mut AnalysisReport) -
             );
             report.add(new_finding(
                 Severity::Hint,
-                CHECK,
+                FindingCheck::Route,
                 chart.describe(&place),
                 message,
                 "Put the rules for one host into one object.",
@@ -178,7 +180,7 @@ fn imply_gateway_call(
     let host = url.split("://").nth(1).and_then(|rest| rest.split([':', '/']).next()).unwrap_or_default().to_owned();
     let client = Client { source: call.from.clone(), name: "a client of the gateway".to_owned(), is_assumed: false };
     let call = ImpliedCall::new(
-        (CHECK, Certainty::Sure),
+        (FindingCheck::Route, Certainty::Sure),
         place,
         format!("{route} is a route of {} {}.", server.kind_name(), server.key),
         index.known_pod(&gateway).map_or_else(|| gateway.to_string(), |pod| describe_workload(pod)),
@@ -197,7 +199,7 @@ fn imply_mesh_call(
     let client = Client::in_mesh(calls[0].from.clone());
     let ways = calls.into_iter().map(|call| describe_way(call, client.clone(), host.to_string(), true)).collect();
     let call = ImpliedCall::new(
-        (CHECK, Certainty::Sure),
+        (FindingCheck::Route, Certainty::Sure),
         place,
         format!("{route} is a route for {host}."),
         host.to_string(),
@@ -229,7 +231,7 @@ fn find_egress_calls(chart: &Chart<'_>, index: &Index, at: usize) -> Vec<Implied
             let dialled = Dialled { host: Some(name), to: Endpoint::new(ip, port.number) };
             let wire = first_bytes_of(port.protocol).unwrap_or(FirstBytes::Tcp);
             calls.push(ImpliedCall::new(
-                ("egress", Certainty::sure_if(!client.is_assumed)),
+                (FindingCheck::Egress, Certainty::sure_if(!client.is_assumed)),
                 Place::new(at, "/spec/hosts"),
                 format!("{} sends calls to {} through a gateway.", describe_object(object), entry.hostname),
                 entry.hostname.to_string(),
@@ -238,6 +240,17 @@ fn find_egress_calls(chart: &Chart<'_>, index: &Index, at: usize) -> Vec<Implied
         }
     }
     calls
+}
+
+fn report_shadowed_rules(chart: &Chart<'_>, index: &Index, objects: &RoutingObjects, report: &mut AnalysisReport) {
+    let keys = objects.0.keys().filter(|(kind, _)| *kind == Kind::VirtualService);
+    for ShadowedRule { rule, earlier, host } in keys.flat_map(|(_, key)| find_shadowed_rules(index, key)) {
+        let Some(place) = objects.find_field(&rule) else { continue };
+        let effect = host.map_or_else(|| "answers them itself".to_owned(), |host| format!("sends them to {host}"));
+        let message = format!("{rule} gets no request, because {} takes them first and {effect}.", earlier.path);
+        let remedy = "Put the narrower rule first, or delete the unused one.";
+        report.add(new_finding(Severity::Hint, FindingCheck::Route, chart.describe(&place), message, remedy));
+    }
 }
 
 /// Returns the routes for the gateways of other vendors.
@@ -282,7 +295,8 @@ fn report_orphans(
             OrphanFault::OtherClass(_) => (false, Cause::RouteNotBound, ""),
         };
         if is_sure {
-            let finding = new_finding(Severity::Error, CHECK, chart.describe(&place), format!("{orphan}."), remedy);
+            let finding =
+                new_finding(Severity::Error, FindingCheck::Route, chart.describe(&place), format!("{orphan}."), remedy);
             let reason = Some(Reason::GatewayUnknownHost.code().into());
             report.add(Finding { reason, cause: Some(cause.code().into()), ..finding });
         } else {
@@ -324,10 +338,17 @@ pub(crate) fn is_sure_failure(index: &Index, rule: &RuleOrigin, outcome: &Outcom
         (_, Some(passage)) => passage,
     };
     let is_assumed = passage.pod.name.starts_with(ASSUMED_GATEWAY);
-    let denier = match passage.hop.as_ref().map(|hop| &hop.to) {
-        None => index.known_pod(&passage.pod),
-        Some(HopTarget::OneOf(endpoints)) => endpoints.first().and_then(|endpoint| index.pod_at(endpoint.ip, NOW)),
-        Some(HopTarget::OriginalDst(_) | HopTarget::Unknown) => None,
+    let gateway = index.known_pod(&passage.pod);
+    let is_always_denied = || match passage.hop.as_ref().map(|hop| &hop.to) {
+        None => gateway.is_some_and(|pod| !has_open_rules(index, pod)),
+        Some(HopTarget::OneOf(endpoints)) => endpoints.first().zip(gateway).is_some_and(|(to, gateway)| {
+            let client = (&**gateway, passage.security == Security::MutualTls);
+            index.pod_at(to.ip, NOW).is_some_and(|pod| {
+                !has_open_rules(index, pod)
+                    || !has_address_rules(index, &pod.key.namespace) && denies_every_request(index, client, *to, NOW)
+            })
+        }),
+        Some(HopTarget::OriginalDst(_) | HopTarget::Unknown) => false,
     };
     match (outcome.reason, outcome.causes.first()) {
         _ if is_intended(rule, outcome) => false,
@@ -339,7 +360,7 @@ pub(crate) fn is_sure_failure(index: &Index, rule: &RuleOrigin, outcome: &Outcom
         {
             false
         }
-        (Reason::AuthorizationDenied, _) => denier.is_some_and(|pod| !has_open_rules(index, pod)),
+        (Reason::AuthorizationDenied, _) => is_always_denied(),
         // Without the facts of the mesh, a backend may come from other manifests.
         (_, Some(Cause::BackendMissing)) => {
             let mut hosts = passage.route.iter().flat_map(|route| &route.backends);

@@ -10,6 +10,7 @@ use crate::call::{
 use crate::chart::{
     Chart, ChartWorkload, Place, describe_object, describe_workload, is_monitor, items, pod_ip, port_number, text,
 };
+use crate::check::FindingCheck;
 use crate::evidence::Evidence;
 use crate::report::AnalysisReport;
 use serde_json::{Value, json};
@@ -263,8 +264,11 @@ impl ScrapeJob<'_> {
             });
         }
         let (subject, server) = (&self.subject, describe_workload(&target.pod));
-        let (check, verb) =
-            if self.source.is_some() { ("scrape", "scrapes") } else { ("alerts", "sends its alerts to") };
+        let (check, verb) = if self.source.is_some() {
+            (FindingCheck::Scrape, "scrapes")
+        } else {
+            (FindingCheck::Alerts, "sends its alerts to")
+        };
         let message = format!("{subject} {verb} the pods of {server} by IP.");
         let has_extras = EXTRAS.iter().any(|key| !self.config[key].is_null());
         let scrape = |source| Scrape { source, pod: Arc::clone(&target.pod), path: path.to_owned(), has_extras };

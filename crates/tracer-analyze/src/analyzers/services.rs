@@ -5,6 +5,7 @@ use crate::call::{
     Certainty, Client, Dialled, ImpliedCall, MESHED_CLIENT, assumed_client, first_bytes_of, is_metrics_port,
 };
 use crate::chart::{Chart, Place, describe_object, describe_workload, items, pod_ip, text};
+use crate::check::FindingCheck;
 use crate::evidence::Evidence;
 use crate::report::{AnalysisReport, new_finding};
 use std::collections::HashMap;
@@ -48,7 +49,7 @@ pub(super) fn find_calls(evidence: &Evidence<'_>, report: &mut AnalysisReport) -
                     let is_all = service.ports.iter().all(|own| index.endpoints(service, own, NOW).is_empty());
                     report.add(new_finding(
                         if is_all { Severity::Hint } else { Severity::Guess },
-                        "service",
+                        FindingCheck::Service,
                         chart.describe(&Place::new(at, "/spec/ports")),
                         why,
                         NAME_THE_PORT,
@@ -89,7 +90,7 @@ pub(super) fn find_calls(evidence: &Evidence<'_>, report: &mut AnalysisReport) -
             };
             calls.push(
                 ImpliedCall::new(
-                    ("service", Certainty::Likely),
+                    (FindingCheck::Service, Certainty::Likely),
                     Place::new(at, "/spec/ports"),
                     format!("Clients will call {}.", describe_object(object)),
                     describe_workload(server),
@@ -133,7 +134,7 @@ fn find_entry_calls(chart: &Chart<'_>, index: &Index) -> Vec<ImpliedCall> {
                 };
                 let wire = first_bytes_of(port.protocol).unwrap_or(FirstBytes::Tcp);
                 calls.push(ImpliedCall::new(
-                    ("egress", Certainty::Likely),
+                    (FindingCheck::Egress, Certainty::Likely),
                     Place::new(at, "/spec/hosts"),
                     format!("Clients will call the hosts of {}.", describe_object(object)),
                     entry.hostname.to_string(),

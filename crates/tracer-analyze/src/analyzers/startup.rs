@@ -3,6 +3,7 @@
 use crate::NOW;
 use crate::call::ImpliedCall;
 use crate::chart::{Chart, Place, all_containers, text};
+use crate::check::FindingCheck;
 use crate::evidence::Evidence;
 use crate::report::{AnalysisReport, new_finding};
 use std::collections::BTreeMap;
@@ -40,7 +41,7 @@ fn report_missing_images(chart: &Chart<'_>, index: &Index, report: &mut Analysis
         let is_sure = is_known && pod.unread.is_none_or(|unread| unread.injection.is_empty());
         report.add(new_finding(
             if is_sure { Severity::Error } else { Severity::Hint },
-            "injection",
+            FindingCheck::Injection,
             chart.describe(&workload.place(&format!("{pointer}/image"))),
             format!("{} has the image auto, but is not injected, because {why}. Its pods cannot start, so all calls to them fail.", workload.name),
             "Turn on injection for these pods, or name the image of the proxy.",
@@ -65,7 +66,13 @@ fn report_unreadable_certificates(chart: &Chart<'_>, index: &Index, report: &mut
             report.add(Finding {
                 reason: Some(Reason::GatewayHandshakeFailed.code().into()),
                 cause: Some(Cause::CertificateMissing.code().into()),
-                ..new_finding(Severity::Error, "route", chart.describe(&Place::new(at, "")), message, remedy)
+                ..new_finding(
+                    Severity::Error,
+                    FindingCheck::Route,
+                    chart.describe(&Place::new(at, "")),
+                    message,
+                    remedy,
+                )
             });
         }
     }

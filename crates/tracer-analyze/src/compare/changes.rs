@@ -2,7 +2,7 @@
 
 use crate::NOW;
 use crate::chart::{describe_object, items, text};
-use crate::input::is_understood;
+use crate::input::find_operated_namespace;
 use crate::subject::{Subject, name_object, name_workload};
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -136,7 +136,9 @@ impl<'o> ObjectDifference<'o> {
         let former = self.former?;
         let field = fields.iter().find(|field| {
             let kept = list(self.object, field);
-            list(former, field).iter().any(|value| !kept.contains(value))
+            // The comparison of the policies shows a lost issuer.
+            let is_replaced = |value: &[&Value; 2]| **field != "jwksUri" || kept.iter().any(|new| new[0] == value[0]);
+            list(former, field).iter().any(|value| !kept.contains(value) && is_replaced(value))
         })?;
         let says = format!("the change of {field} in {} is not simulated", describe_object(self.object));
         Some(Gap::new(GapKind::Change, says).about([name_object(self.object)]))
@@ -187,11 +189,7 @@ impl ChangeReach {
                 subjects.extend(find_subjects(object, index, action));
                 subjects.extend(former.into_iter().flat_map(|former| find_subjects(former, indexes[0], action)));
             }
-            if action != ObjectAction::Deleted && !is_understood(object) {
-                reach.operated.insert(
-                    object.to_wrapper().and_then(|wrapper| wrapper.namespace).unwrap_or(name.namespace.clone()),
-                );
-            }
+            reach.operated.extend(find_operated_namespace(object).filter(|_| action != ObjectAction::Deleted));
             for subject in subjects {
                 reach.objects.entry((role, subject)).or_default().push(name.clone());
             }
@@ -278,7 +276,10 @@ fn find_subjects(object: &SourceObject, index: &Index, action: ObjectAction) -> 
             let labels: Labels =
                 selector.iter().map(|(key, value)| (key.as_str().into(), text(value).into())).collect();
             let keys = if is_global { index.keys(Kind::Pod) } else { Vec::new() };
-            let pods = index.pods_in(&namespace).chain(keys.iter().filter_map(|key| index.known_pod(key)));
+            let pods = index
+                .pods_matching(&namespace, &labels)
+                .into_iter()
+                .chain(keys.iter().filter_map(|key| index.known_pod(key)));
             subjects.extend(
                 pods.filter(|pod| labels.selects(&pod.labels)).map(|pod| Subject::Workload(name_workload(pod))),
             );

@@ -3,7 +3,7 @@
 use super::changes::ChangeReach;
 use crate::NOW;
 use crate::call::is_metrics_port;
-use crate::chart::{Chart, Place, describe_workload};
+use crate::chart::{Chart, ChartWorkload, Place, describe_workload};
 use crate::report::list_names;
 use crate::subject::{Subject, name_workload};
 use std::collections::{HashMap, HashSet};
@@ -43,6 +43,10 @@ fn list_servers<'i>(index: &'i Index, service: &'i RegistryService, port: &'i Re
 
 fn is_declared((pod, port): &PortServer<'_>) -> bool {
     pod.template.container_ports.as_ref().is_some_and(|ports| ports.contains(port))
+}
+
+fn mentions_port(workload: &ChartWorkload<'_>, port: u16) -> bool {
+    workload.template.to_string().contains(&port.to_string())
 }
 
 pub(super) fn describe_policies(loss: &AccessLoss) -> String {
@@ -150,6 +154,17 @@ impl ServiceJudge<'_> {
         ))
     }
 
+    /// Returns the new port of a server's probes, if they have left the called port and no setting names that any more.
+    fn find_moved_listener(&self, (pod, called): &PortServer<'_>) -> Option<u16> {
+        let [old, new] = self.charts.map(|chart| Some(&chart.workloads[chart.find_workload(pod)?]));
+        let (old, new) = old.zip(new)?;
+        old.list_probed_ports().find(|port| port == called)?;
+        let moved = new.list_probed_ports().find(|port| !mentions_port(old, *port))?;
+        let is_dropped = !mentions_port(new, *called) && new.ports.iter().any(|declared| declared.number == moved);
+        let is_replaced = old.list_probed_ports().all(|port| port == *called) && old.ports.len() == new.ports.len();
+        (is_dropped && is_replaced).then_some(moved)
+    }
+
     /// `servers` has those of the earlier render, and is not empty.
     fn find_loss(
         &self,
@@ -186,13 +201,18 @@ impl ServiceJudge<'_> {
             return Some((sure_if(is_sure && !self.charts[1].is_autoscaled(server)), why));
         }
         let now = list_servers(after, new, port);
+        if let Some(probed) = now.iter().map(|server| self.find_moved_listener(server)).collect::<Option<Vec<_>>>()
+            && let (Some(probed), Some((pod, target))) = (probed.first(), now.first())
+        {
+            let why =
+                format!("{} now listens on port {probed}, but the Service leads to {target}", describe_workload(pod));
+            return Some((Effect::Breaks, why));
+        }
         let moved = now.first().filter(|(pod, port)| *port != target && !pod.is_gateway() && !new.is_headless());
         let (pod, port) = moved.filter(|_| !now.iter().any(is_declared))?;
         // The same pods with the same configuration listen on the same ports.
         let chart = self.charts[1];
-        let is_mentioned = chart
-            .find_workload(pod)
-            .is_none_or(|at| chart.workloads[at].template.to_string().contains(&port.to_string()));
+        let is_mentioned = chart.find_workload(pod).is_none_or(|at| mentions_port(&chart.workloads[at], *port));
         let why =
             format!("the Service now leads to port {port} of {}, which no container declares", describe_workload(pod));
         Some((sure_if(is_declared(&(pod, target)) && !is_mentioned), why))

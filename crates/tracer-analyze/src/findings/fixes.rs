@@ -4,9 +4,9 @@ use super::FailureGroup;
 use super::judge::FailedWay;
 use super::scrapes::{ADVISE_MERGED, ScrapeFix, ScrapePlans};
 use crate::NOW;
-use crate::analyzers::routes;
 use crate::call::{BY_IP, CallDetail, MESHED_CLIENT, PLAIN_CLIENT, assumed_client};
 use crate::chart::{Chart, locate};
+use crate::check::FindingCheck;
 use crate::report::{AnalysisReport, new_finding};
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
@@ -168,14 +168,24 @@ fn prefer(advice: &str, finding: &mut Finding) {
     finding.remedy = format!("{advice}{patch}");
 }
 
+/// Returns the verdict of the requests that fail, if the others of a split work.
+fn find_failing_share(verdict: &Verdict) -> Option<Verdict> {
+    let mut failing = verdict.candidates.iter().filter(|candidate| candidate.reason.class() == Class::Rejected);
+    let only = failing.next().filter(|_| failing.next().is_none())?;
+    let (reason, causes) = (Some(only.reason), only.cause.into_iter().collect());
+    Some(Verdict { class: Class::Rejected, reason, causes, candidates: Vec::new(), ..verdict.clone() })
+}
+
 /// Returns the finding of a group. `positions` has the position of each of its ways in the fix.
 fn describe_group(chart: &Chart<'_>, group: &FailureGroup<'_>, fix: &Fix, positions: &[Option<usize>]) -> Finding {
     let FailureGroup { call, severity, ways } = group;
     let FailedWay { verdict, decision, .. } = &ways[0];
+    let of_share = find_failing_share(verdict).filter(|_| *severity == Severity::Error && call.rule().is_some());
+    let verdict = of_share.as_ref().unwrap_or(verdict);
     let general = verdict.text(false);
     let advice = positions[0].and_then(|position| fix.advice.get(position)).cloned().unwrap_or_default();
     let mut explanation = advice.explanation.unwrap_or_else(|| general.explanation.to_owned());
-    if matches!(call.check, routes::CHECK | "egress")
+    if matches!(call.check, FindingCheck::Route | FindingCheck::Egress)
         || matches!(
             verdict.reason,
             Some(Reason::AmbientPolicyDenied | Reason::AuthorizationDenied | Reason::NetworkPolicyDenied)
@@ -221,10 +231,10 @@ fn describe_group(chart: &Chart<'_>, group: &FailureGroup<'_>, fix: &Fix, positi
 }
 
 /// Replaces the names of the pods that stand for unknown clients.
-fn name_assumed_clients(text: &str, check: &str) -> String {
+fn name_assumed_clients(text: &str, check: FindingCheck) -> String {
     let role = match check {
-        "scrape" => "the scraper",
-        "ingress" => "the ingress controller",
+        FindingCheck::Scrape => "the scraper",
+        FindingCheck::Ingress => "the ingress controller",
         _ => "the client",
     };
     [PLAIN_CLIENT, MESHED_CLIENT].iter().fold(text.to_owned(), |text, pod| {

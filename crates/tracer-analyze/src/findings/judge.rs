@@ -3,6 +3,7 @@
 use crate::NOW;
 use crate::analyzers::{has_address_rules, routes};
 use crate::call::{CallDetail, CallWay, Certainty, ImpliedCall, MESHED_CLIENT, assumed_client};
+use crate::check::FindingCheck;
 use crate::report::AnalysisReport;
 use tracer_api::{Gap, Severity};
 use tracer_apps::FirstBytes;
@@ -118,7 +119,7 @@ fn weigh_doubtful(call: &ImpliedCall, failed: &[FailedWay<'_>]) -> Severity {
         call.ways.iter().any(|way| failed.iter().all(|own| own.way.call.to.port != way.call.to.port));
     // A policy that denies a port is evidence that no peer calls it.
     let is_denied = failed[0].verdict.reason == Some(Reason::NetworkPolicyDenied);
-    let is_only_named = call.check == "peers" && !matches!(call.detail, CallDetail::KnownPort);
+    let is_only_named = call.check == FindingCheck::Peers && !matches!(call.detail, CallDetail::KnownPort);
     match call.certainty {
         Certainty::Sure if !has_working_port => Severity::Hint,
         Certainty::Likely if fails(&call.ways[0]) && !(is_denied && is_only_named) => Severity::Hint,
@@ -148,9 +149,11 @@ fn is_intended(call: &ImpliedCall, verdict: &Verdict) -> bool {
     let is_injected = |cause| cause == Some(Cause::FaultInjected);
     match (call.check, verdict.reason) {
         _ if is_injected(verdict.cause()) || verdict.candidates.iter().any(|own| is_injected(own.cause)) => false,
-        ("service", Some(reason)) => is_filter(reason) || reason == Reason::AmbientPolicyDenied,
-        ("ingress", Some(reason)) => is_filter(reason),
-        ("service" | "ingress", None) => verdict.candidates.iter().any(|own| is_filter(own.reason)),
+        (FindingCheck::Service, Some(reason)) => is_filter(reason) || reason == Reason::AmbientPolicyDenied,
+        (FindingCheck::Ingress, Some(reason)) => is_filter(reason),
+        (FindingCheck::Service | FindingCheck::Ingress, None) => {
+            verdict.candidates.iter().any(|own| is_filter(own.reason))
+        }
         _ => false,
     }
 }

@@ -64,6 +64,7 @@ pub(super) fn is_data_file(name: &str, text: &str) -> bool {
     let is_whole =
         |key: &str| text.trim_start().starts_with(['{', '[']) || text.lines().any(|line| line.starts_with(key));
     DATA_EXTENSIONS.contains(&extension)
+        || tracer_objects::is_controller_source(&name, text)
         || DATA_NAMES.contains(&stem) && matches!(extension, "" | "txt")
         || DATA_DOCUMENTS.iter().any(|keys| keys.iter().all(has_key) && is_whole(keys[0]))
 }

@@ -164,6 +164,40 @@ fn a_sure_break_needs_no_known_client() {
 }
 
 #[test]
+fn a_break_is_sure_beside_rules_on_requests() {
+    let base = edit(
+        PLATFORM,
+        "containerPort: 9000}] => containerPort: 9000}], readinessProbe: {tcpSocket: {port: 9000}}; \
+         +Deployment shop/edge {image: tool}, {name: istio-proxy, args: [proxy, router]} + sidecar.istio.io/inject: 'false'; \
+         +AuthorizationPolicy shop/web {selector: {matchLabels: {app: web}}, rules: [{from: [{source: {principals: [cluster.local/ns/shop/sa/cart, cluster.local/ns/shop/sa/edge]}}], to: [{operation: {methods: [GET, POST]}}]}]}; \
+         +Deployment shop/cache {image: 'redis:7', ports: [{containerPort: 6379}]}; \
+         +Service shop/cache {selector: {app: cache}, ports: [{name: tcp-redis, port: 6379}]}; \
+         +Deployment shop/worker {image: worker, env: [{name: CACHE_ADDR, value: 'cache:6379'}]}; \
+         +Deployment shop/api {image: api, ports: [{containerPort: 81}]}; \
+         +Service shop/api {selector: {app: api}, ports: [{name: http, port: 81}]}; \
+         +RequestAuthentication shop/api {selector: {matchLabels: {app: api}}, jwtRules: [{issuer: me}]}; \
+         +AuthorizationPolicy shop/api {selector: {matchLabels: {app: api}}, rules: [{from: [{source: {requestPrincipals: ['*']}}]}]}",
+    );
+    let moves = "containerPort: 9000}], readinessProbe: {tcpSocket: {port: 9000 => containerPort: 9001}], readinessProbe: {tcpSocket: {port: 9001";
+    assert_conclusion(
+        &base,
+        "problems",
+        &[
+            ", cluster.local/ns/shop/sa/edge => ",
+            "name: tcp-redis => name: http",
+            "-RequestAuthentication shop/api",
+            moves,
+        ],
+    );
+    assert_conclusion(&base, "incomplete", &["[GET, POST] => [POST]", "issuer: me => issuer: you"]);
+    assert_conclusion(
+        &base,
+        "clear",
+        &["name: tcp-redis => name: tcp", &format!("{moves}; targetPort: 9000 => targetPort: 9001")],
+    );
+}
+
+#[test]
 fn an_edit_that_may_break_unknown_clients_is_a_gap() {
     assert_conclusion(
         PLATFORM,

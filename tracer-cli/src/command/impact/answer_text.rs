@@ -13,6 +13,7 @@ use tracer_api::{
     AllClear, CallImpact, Conclusion, Coverage, ImpactAnswer, ImpactBasis, ImpactCaller, ImpactFixes, ImpactGroup,
     ImpactMigration, ImpactVerdict, MigrationLoss, ObjectImpact, RouteImpact,
 };
+use tracer_istio::impact::Effect;
 
 /// The largest width of text, even in a wider terminal. Longer lines are hard to read.
 pub(super) const MAX_WIDTH: usize = 120;
@@ -93,7 +94,7 @@ fn write_answer(answer: &ImpactAnswer, coverage: &Coverage, columns: usize, out:
         list_routes(routes).iter().try_for_each(|line| write_wrapped(line, "  - ", columns, None, out))?;
     }
     if let Some(fixes) = fixes {
-        let breaks_routes = routes.iter().any(|route| route.effect == "breaks");
+        let breaks_routes = routes.iter().any(|route| route.effect == Effect::Breaks.code());
         write_fixes(fixes, coverage.conclude(!cut_off.is_empty() || breaks_routes), columns, out)?;
     }
     if let Some(migration) = &answer.migration {
@@ -123,7 +124,7 @@ pub(super) fn list_routes(routes: &[RouteImpact]) -> Vec<String> {
 }
 
 fn find_section(group: &ImpactGroup) -> &str {
-    if group.diverted_to.is_some() && group.effect != "breaks" { DIVERTS } else { &group.effect }
+    if group.diverted_to.is_some() && group.effect != Effect::Breaks.code() { DIVERTS } else { &group.effect }
 }
 
 pub(super) fn write_basis(basis: &ImpactBasis, columns: usize, out: &mut String) -> fmt::Result {
@@ -171,7 +172,7 @@ fn describe_effect(ImpactGroup { effect, before, after, diverted_to, .. }: &Impa
         _ => format!("{} -> {}", describe_verdict(before), describe_verdict(after)),
     };
     match diverted_to {
-        Some(to) if effect == "decrypts" => format!("to {to}, without mutual TLS: {change}"),
+        Some(to) if effect == Effect::Decrypts.code() => format!("to {to}, without mutual TLS: {change}"),
         Some(to) => format!("to {to}: {change}"),
         None => change,
     }

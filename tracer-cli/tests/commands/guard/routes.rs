@@ -81,9 +81,109 @@ fn shows_every_backend_of_a_split() {
     explain(&split, CALL).expect(0, &["75% to web; 25% to cart"], &["gone"]);
     explain(&split, &format!("{CALL} -o json")).expect(
         0,
-        &[r#"{"host":"cart","port":null,"subset":null,"weight":1}"#],
+        &[r#"{"host":"cart","port":null,"subset":null,"weight":1}"#, r#""cluster":"outbound|80||web.shop"#],
         &[],
     );
+}
+
+#[test]
+fn shows_the_timeouts_of_a_route() {
+    let with =
+        |limits: &str| explain(&virtual_service(&format!("{TO_WEB}, {limits}")), &format!("{CALL} --fail-on rejected"));
+    with("timeout: 0.5s").expect(0, &["waits at most 500ms for the answer, and then answers 504"], &[]);
+    with("timeout: 0s, retries: {attempts: 2, perTryTimeout: 2s}").expect(0, &["at most 2s for each try,"], &[]);
+    with("timeout: 0s").expect(0, &[], &["waits at most"]);
+}
+
+fn analyze(objects: &str) -> GuardRun {
+    run(&[("a.yaml", &format!("{SHOP}{objects}"))], &["analyze", "-f", "a.yaml"])
+}
+
+#[test]
+fn names_a_rule_whose_requests_an_earlier_one_sends_elsewhere() {
+    let rules = |first: &str, second: &str, host: &str| {
+        let second = format!("match: [{second}], route: [{{destination: {{host: {host}}}}}]");
+        virtual_service(&format!("match: [{first}], {TO_WEB}}}, {{{second}"))
+    };
+    let (api, cart, beta) =
+        ("{uri: {prefix: /api}}", "{uri: {exact: /api/cart}}", "{headers: {x-user: {exact: beta}}}");
+    for (first, second, host, is_shadowed) in [
+        ("", cart, "cart", true),
+        ("{uri: {prefix: /}}", "", "cart", true),
+        (api, cart, "cart", true),
+        (beta, beta, "cart", true),
+        (api, cart, "web", false),
+        (cart, api, "cart", false),
+        (beta, cart, "cart", false),
+        (api, &format!("{cart}, {beta}"), "cart", false),
+        (api, "{uri: {prefix: /api/cart}, ignoreUriCase: true}", "cart", false),
+        ("{uri: {prefix: /}, port: 81}", cart, "cart", false),
+    ] {
+        let answer = analyze(&rules(first, second, host));
+        let says = ["spec.http[1] gets no request, because spec.http[0] takes them first and sends them to web"];
+        if is_shadowed { answer.expect(0, &says, &[]) } else { answer.expect(0, &[], &["gets no request"]) }
+    }
+}
+
+#[test]
+fn names_the_failing_share_of_a_split() {
+    let shares = ["web", "web, subset: next"].map(|host| format!("{{destination: {{host: {host}}}, weight: 50}}"));
+    let answer = analyze(&virtual_service(&format!("route: [{}]", shares.join(", "))));
+    answer.expect(1, &["error: no-healthy-upstream (backend-missing)"], &["error: undetermined"]);
+}
+
+/// Writes a workload `name` in the namespace shop.
+fn workload(name: &str, spec: &str) -> String {
+    format!(
+        "---\n{{apiVersion: v1, kind: Pod, metadata: {{name: {name}, namespace: shop, labels: {{app: {name}}}}}, spec: {{{spec}}}}}\n"
+    )
+}
+
+#[test]
+fn no_patch_takes_http_from_the_backend_of_a_gateway() {
+    let client = workload("job", "containers: [{name: a, env: [{name: WEB_URL, value: 'https://web:80'}]}]");
+    let site = object(API, "Gateway", "gatewayClassName: istio, listeners: [{name: http, port: 80, protocol: HTTP}]")
+        + &object(API, "HTTPRoute", "parentRefs: [{name: site}], rules: [{backendRefs: [{name: web, port: 80}]}]");
+    analyze(&client).expect(1, &["appProtocol: tls"], &[]);
+    analyze(&(client + &site)).expect(1, &["Correct the port or the protocol in the client"], &["appProtocol: tls"]);
+}
+
+#[test]
+fn a_shared_address_is_sure_if_all_its_readers_are_denied() {
+    let readers = ["one", "two"].map(|name| {
+        workload(
+            name,
+            &format!(
+                "serviceAccountName: {name}, containers: [{{name: a, envFrom: [{{configMapRef: {{name: all}}}}]}}]"
+            ),
+        )
+    });
+    let shared = "---\n{apiVersion: v1, kind: ConfigMap, metadata: {name: all, namespace: shop}, data: {WEB_URL: 'http://web:80'}}\n";
+    for (denied, status) in [("'*'", 1), ("cluster.local/ns/shop/sa/one", 0)] {
+        let spec = format!("action: DENY, rules: [{{from: [{{source: {{principals: [{denied}]}}}}]}}]");
+        let policy = object("security.istio.io", "AuthorizationPolicy", &spec);
+        analyze(&[&readers.concat(), shared, &policy].concat()).expect(status, &["authorization-denied"], &[]);
+    }
+}
+
+#[test]
+fn the_source_of_a_controller_names_no_call() {
+    let spec = "volumes: [{name: a, configMap: {name: hooks}}], containers: [{name: a, volumeMounts: [{name: a, mountPath: /a}]}]";
+    for (start, status) in [("apiVersion = 1", 0), ("version = 1", 1)] {
+        let text = format!("{start}\nurl = http://web.shop.svc.cluster.local:81\n");
+        let hooks = format!(
+            "---\n{{apiVersion: v1, kind: ConfigMap, metadata: {{name: hooks, namespace: shop}}, data: {{sync.py: {text:?}}}}}\n"
+        );
+        analyze(&(workload("hooks", spec) + &hooks)).expect(status, &[], &[]);
+    }
+}
+
+#[test]
+fn reports_a_rule_with_actions_that_exclude_each_other() {
+    let (redirect, says) = ("redirect: {uri: /new}", "Istio's webhook refuses");
+    analyze(&virtual_service(&format!("{redirect}, {TO_WEB}"))).expect(1, &["both redirect and route", says], &[]);
+    analyze(&virtual_service("directResponse: {status: 200}, rewrite: {uri: /a}")).expect(1, &[says], &[]);
+    analyze(&virtual_service(&format!("{redirect}, route: []"))).expect(0, &[], &[says]);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Settings that are understood and no gaps, the releases of Istio, and misspelt kinds.
 
 mod filters;
+mod operator;
 mod releases;
 
 use super::{GuardRun, run};
@@ -119,6 +120,20 @@ fn knows_the_values_that_the_profiles_give_to_the_injector() {
 }
 
 #[test]
+fn trusted_proxies_matter_only_to_a_policy_on_the_clients_address() {
+    let mesh =
+        istio("1.31.0", "defaultConfig: {gatewayTopology: {numTrustedProxies: 2}}") + &apps(SIDECARS) + &edge("store");
+    let target = "targetRefs: [{kind: Gateway, group: gateway.networking.k8s.io, name: edge}]";
+    let spec = format!("{target}, action: DENY, rules: [{{from: [{{source: {{remoteIpBlocks: [192.0.2.0/24]}}}}]}}]");
+    explain(&[&mesh], TO_EDGE).expect(0, &[], &["numTrustedProxies"]);
+    explain(&[&mesh, &object(SECURITY, "AuthorizationPolicy", "store/closed", &spec)], TO_EDGE).expect(
+        1,
+        &["numTrustedProxies"],
+        &[],
+    );
+}
+
+#[test]
 fn a_manifest_keeps_the_status_of_a_running_waypoint() {
     let running = waypoint().replace("name: waypoint", "name: waypoint, uid: a")
         + "status: {addresses: [{type: IPAddress, value: 10.96.0.9}]}\n"
@@ -140,6 +155,38 @@ fn a_manifest_keeps_the_status_of_a_running_waypoint() {
         check("old.yaml").expect(0, &[], &["never had an address"]);
         check("new.yaml").expect(1, &["authorization-denied"], &["never had an address"]);
     }
+}
+
+#[test]
+fn a_manifest_keeps_the_status_of_a_backend_policy_until_its_authority_changes() {
+    let validation = "hostname: example.com, caCertificateRefs: [{group: '', kind: ConfigMap, name: ca}]";
+    let spec = format!("targetRefs: [{{group: '', kind: Service, name: web}}], validation: {{{validation}}}");
+    let policy = object(GATEWAY_API, "BackendTLSPolicy", "store/web", &spec);
+    let status = "status: {ancestors: [{conditions: [{type: ResolvedRefs, status: 'False', reason: InvalidCACertificateRef}]}]}\n";
+    let site = apps("").replace("name: http,", "name: https, targetPort: 443,") + &edge("store");
+    let mesh = istio("1.31.0", "") + &site + &policy + status;
+    for (name, is_broken) in [("name: ca", true), ("name: other", false)] {
+        let app = site.clone() + &policy.replace("name: ca", name);
+        let answer =
+            run(&[("mesh.yaml", &mesh), ("app.yaml", &app)], &["analyze", "--facts", "mesh.yaml", "-f", "app.yaml"]);
+        assert_eq!(answer.stdout.contains("authority-missing"), is_broken, "{answer:?}");
+    }
+}
+
+#[test]
+fn a_listener_set_without_its_gateway_is_judged_like_a_route_without_one() {
+    let spec = "parentRef: {name: shared, namespace: edge}, listeners: [{name: a, port: 80, protocol: HTTP}]";
+    let set = object(GATEWAY_API, "ListenerSet", "store/more", spec)
+        + &edge_route("HTTPRoute", "store", 80).replace("[{name: edge}]", "[{kind: ListenerSet, name: more}]");
+    let other = edge("shop").replace(&edge_route("HTTPRoute", "shop", 80), "");
+    let (mesh, says) = (istio("1.31.0", "") + &apps(SIDECARS) + &other, "Gateway edge/shared");
+    analyze(&[&mesh, &set]).expect(1, &["calls through gateways are not checked", says], &["error"]);
+    let files = [("mesh.yaml", &*mesh), ("app.yaml", &set)];
+    run(&files, &["analyze", "--facts", "mesh.yaml", "-f", "app.yaml"]).expect(
+        1,
+        &["error", says],
+        &["are not checked"],
+    );
 }
 
 #[test]

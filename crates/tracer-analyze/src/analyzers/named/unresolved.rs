@@ -4,6 +4,7 @@ use super::{CALLED_KEYS, NameSearch};
 use crate::address::UNKNOWN;
 use crate::call::Certainty;
 use crate::chart::{ChartWorkload, items};
+use crate::check::FindingCheck;
 use crate::evidence::{CLUSTER_SET, NamedService, complete_host};
 use crate::report::{AnalysisReport, new_finding};
 use tracer_api::Severity;
@@ -207,7 +208,7 @@ impl<'s> NameSearch<'s> {
         );
         let remedy = format!("If the manifests are meant for namespace {named}, pass -n {named}.");
         let place = chart.describe(&self.setting.place);
-        report.add_about(&remedy, new_finding(Severity::Hint, "address", place, message, &remedy));
+        report.add_about(&remedy, new_finding(Severity::Hint, FindingCheck::Address, place, message, &remedy));
     }
 
     /// Returns the entry that stands for all hosts of this setting among the hosts of a render.

@@ -44,7 +44,13 @@ fn only_a_filter_that_can_change_the_outcome_is_a_gap() {
         ("HTTP_FILTER INSERT_BEFORE envoy.filters.http.router", &stats, false),
         ("HTTP_FILTER INSERT_AFTER envoy.filters.http.router", &stats, true),
         ("HTTP_FILTER INSERT_FIRST", &typed(MUTATION, "mutations: {response_mutations: [{remove: a}]}"), false),
+        ("NETWORK_FILTER INSERT_FIRST", &typed(MUTATION, "mutations: {response_mutations: [{remove: a}]}"), true),
+        ("NETWORK_FILTER INSERT_FIRST", &stats, false),
         ("HTTP_FILTER INSERT_FIRST", &typed(MUTATION, "mutations: {request_mutations: [{remove: a}]}"), true),
+        ("HTTP_FILTER INSERT_FIRST", &typed("'@type': a/v3.Compressor", "compressor_library: {name: gzip}"), false),
+        ("HTTP_FILTER INSERT_FIRST", &typed("'@type': a/v3.Compressor", "request_direction_config: {}"), true),
+        ("HTTP_FILTER INSERT_FIRST", "name: istio.stats, typed_config: {'@type': a/v3.Wasm, config: {}}", false),
+        ("HTTP_FILTER INSERT_FIRST", &typed("'@type': a/v3.Wasm", "config: {}"), true),
         ("HTTP_FILTER INSERT_FIRST", &typed("'@type': a/v3.LocalRateLimit", "stat_prefix: a"), true),
         ("HTTP_FILTER INSERT_FIRST", &typed("'@type': a/v3.Lua", "inline_code: a"), true),
     ] {
@@ -124,5 +130,33 @@ fn a_login_filter_opens_the_denials_of_later_policies() {
             let facts = [&*istio("1.31.0", ""), &apps(labels), &edge("store"), &login, &demand(policy_at, TOKEN)];
             expect_denial(&explain(&facts, question), is_sure);
         }
+    }
+}
+
+#[test]
+fn a_plugin_opens_the_denials_of_later_policies() {
+    for (labels, login_at, policy_at, question) in PLACES {
+        for (kind, spec, is_sure) in [
+            ("WasmPlugin", "url: 'oci://a', phase: AUTHN", false),
+            ("TrafficExtension", "lua: {inlineCode: a}, phase: AUTHZ", false),
+            ("WasmPlugin", "url: 'oci://a', phase: STATS", login_at == policy_at),
+            ("WasmPlugin", "url: 'oci://a', phase: AUTHN, type: NETWORK", true),
+            ("WasmPlugin", "url: 'oci://a', phase: AUTHN, match: [{ports: [{number: 1}]}]", labels != BY_WAYPOINT),
+        ] {
+            let login = object("extensions.istio.io/v1alpha1", kind, "store/login", &format!("{login_at}, {spec}"));
+            let facts = [&*istio("1.31.0", ""), &apps(labels), &edge("store"), &login, &demand(policy_at, TOKEN)];
+            expect_denial(&explain(&facts, question), is_sure);
+        }
+    }
+}
+
+#[test]
+fn a_filter_for_one_release_may_apply_to_a_proxy_of_an_unknown_one() {
+    let limit = filter(AT_EDGE, "NETWORK_FILTER MERGE", &typed(MANAGER, "max_request_headers_kb: 1"))
+        .replace("match: {", r"match: {proxy: {proxyVersion: '^1\.30'}, ");
+    for (image, is_gap) in [(":1.30.3", true), (":1.31.0", false), (":3.0.1", true), ("@sha256:ab", true)] {
+        let mesh = istio("TAG", "").replace(":TAG", image);
+        let answer = explain(&[&mesh, &apps(SIDECARS), &edge("store"), &limit], TO_EDGE);
+        assert_eq!(answer.stdout.contains("EnvoyFilter store/patch"), is_gap, "{image}: {answer:?}");
     }
 }

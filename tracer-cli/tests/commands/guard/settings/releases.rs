@@ -221,3 +221,36 @@ fn names_the_service_entries_that_ztunnel_treats_differently() {
         &["1.27.9", "1.30.0"],
     );
 }
+
+#[test]
+fn a_hidden_release_leaves_only_the_touched_calls_open() {
+    let (tcp, says) = ("--from shop/cart --to edge-istio.store:70 --send tcp", "names its release");
+    let site = apps("") + &edge("store") + &edge_route("TCPRoute", "store", 70);
+    for (image, is_hidden) in [
+        ("@sha256:ab", true),
+        (":3.0.1", true),
+        (":latest@sha256:ab", true),
+        (":latest", false),
+        (":1.31.0@sha256:ab", false),
+    ] {
+        let mesh = istio("TAG", "").replace(":TAG", image).replace("STRICT", "PERMISSIVE");
+        let answer = explain(&[&mesh, &site], tcp);
+        if is_hidden {
+            answer.expect(1, &["no TCPRoute", says], &[]);
+        } else {
+            answer.expect(0, &[], &[says]);
+        }
+        explain(&[&mesh, &site], TO_EDGE).expect(0, &[], &[says]);
+    }
+}
+
+#[test]
+fn a_broken_route_that_istiod_does_not_read_rejects_no_call_for_sure() {
+    let route = edge_route("TCPRoute", "store", 71)
+        .replace("[{name: edge}]", "[{group: '', kind: Service, name: web, port: 70}]");
+    let ask = |release| {
+        explain(&[&istio(release, ""), &apps(SIDECARS), &route], "--from shop/cart --to web.store:70 --send tcp")
+    };
+    ask("1.31.0").expect(1, &["REJECTED"], &[]);
+    ask("1.29.6").expect(1, &["UNDETERMINED", "no TCPRoute"], &["REJECTED"]);
+}

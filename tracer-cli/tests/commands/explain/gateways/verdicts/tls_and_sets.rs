@@ -52,11 +52,18 @@ fn handshakes() -> Vec<Row> {
     let from = "from: [{group: gateway.networking.k8s.io, kind: Gateway, namespace: edge}]";
     let grant = |kind: &str| object("ReferenceGrant", "shop/ca", &format!("{from}, to: [{{group: '', kind: {kind}}}]"));
     let call = format!("{TLS} --client-cert");
+    let with_option = |key: &str| {
+        api_gateway(&https.replace("tls: {", &format!("tls: {{options: {{{key}: a}}, ")))
+            + &api_route("HTTPRoute", "shop/store", &format!("rules: [{{{WEB_REF}}}]"))
+    };
     vec![
         row(with("minProtocolVersion: TLSV1_3"), TLS, "to-gateway"),
         row(with("cipherSuites: [DES-CBC3-SHA]"), TLS, "to-gateway"),
         row(with("maxProtocolVersion: TLSV1_2, cipherSuites: [ECDHE-RSA-AES128-GCM-SHA256]"), TLS, "to-gateway"),
         row(with("maxProtocolVersion: TLSV1_2, cipherSuites: [DES-CBC3-SHA]"), TLS, "gap:unsimulated-field"),
+        row(with("maxProtocolVersion: TLSV1_2, cipherSuites: [TLS_RSA_WITH_AES_128_CBC_SHA]"), TLS, "to-gateway"),
+        row([with_option("example.com/min-version")], TLS, "to-gateway"),
+        row([with_option("gateway.istio.io/min-version")], TLS, "gap:unknown-field"),
         row(with("maxProtocolVersion: TLSV1_1"), TLS, "gateway-handshake-failed tls-version-refused"),
         row([mutual(), grant("ConfigMap")], &call, "to-gateway"),
         row([mutual(), grant("ConfigMap"), authority("shop", "ca")], &call, "to-gateway"),
@@ -93,6 +100,12 @@ fn backend_policies() -> Vec<Row> {
     };
     let ignored =
         policy("vault").replace("metadata: {", "metadata: {annotations: {istio.io/ignore-policy-attachment: 'true'}, ");
+    let bundle = |key: &str| {
+        let spec = format!("target: {{configMap: {{key: {key}}}}}");
+        format!(
+            "---\n{{apiVersion: trust.cert-manager.io/v1alpha1, kind: Bundle, metadata: {{name: ca}}, spec: {{{spec}}}}}\n"
+        )
+    };
     // Without the policy's TLS, the server gets plain HTTP on a port for TLS, which is the gap `server`.
     vec![
         row([site(), policy("vault")], WEB, "to-gateway"),
@@ -109,6 +122,8 @@ fn backend_policies() -> Vec<Row> {
             WEB,
             "no-healthy-upstream authority-missing 503 BackendTLSPolicy",
         ),
+        row([site(), policy("vault"), authority("edge", "other"), bundle("ca.crt")], WEB, "to-gateway"),
+        row([site(), policy("vault"), authority("edge", "other"), bundle("all.pem")], WEB, "no-healthy-upstream"),
         row([site(), policy("vault").replace("ConfigMap", "Secret")], WEB, "no-healthy-upstream authority-missing"),
     ]
 }
