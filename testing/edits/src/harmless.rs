@@ -36,8 +36,10 @@ pub(crate) const KINDS: &[EditKind] = &[
     }),
     ("new-application", |usage| {
         // A policy for the egress of a whole namespace would cut the new pods off from istiod.
-        let isolates =
-            |policy: &&Manifest| policy.mentions("Egress") && policy["spec"]["podSelector"]["matchLabels"].is_null();
+        let isolates = |policy: &&Manifest| {
+            (policy.mentions("Egress") || !policy.list("/spec/egress").is_empty())
+                && policy["spec"]["podSelector"]["matchLabels"].is_null()
+        };
         let closed: Vec<&str> = usage.platform.all("NetworkPolicy").filter(isolates).map(Manifest::namespace).collect();
         usage
             .platform

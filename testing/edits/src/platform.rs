@@ -91,6 +91,7 @@ impl Manifest {
     /// Returns whether this AuthorizationPolicy has the action ALLOW.
     pub(crate) fn is_allowing(&self) -> bool {
         matches!(text(&self["spec"]["action"]), "" | "ALLOW")
+            && self["metadata"]["annotations"]["istio.io/dry-run"] != "true"
     }
 }
 

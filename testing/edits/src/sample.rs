@@ -75,8 +75,8 @@ impl SampleOptions {
             let is_wanted =
                 |kind: &str| self.only.is_empty() || self.only.iter().any(|name| name == kind || name == label.name());
             for &(kind, list_edits) in label.kinds().iter().filter(|(kind, _)| is_wanted(kind)) {
-                let (mut edits, mut subjects) = (list_edits(&usage), HashSet::new());
-                edits.retain(|edit| subjects.insert(edit.subject.clone()));
+                let (mut edits, mut known) = (list_edits(&usage), HashSet::new());
+                edits.retain(|edit| known.insert(format!("{edit:?}")));
                 Random::new(kind.bytes().fold(self.seed, |seed, byte| seed.rotate_left(7) ^ u64::from(byte)))
                     .shuffle(&mut edits);
                 chosen.extend(edits.into_iter().take(self.per_kind).map(|edit| LabelledEdit { label, kind, edit }));
