@@ -141,8 +141,10 @@ impl<'s> SearchedTapes<'s> {
                 let ((log, epoch), end) = (&tape.changes, tape.span.map(|(_, end)| end));
                 let mut survey = survey_path(facts, (log, *epoch), query, *as_of);
                 all.merge(PathSurvey { changes: std::mem::take(&mut survey.changes), ..PathSurvey::default() });
-                if newest.get(&tape.header.node).is_none_or(|(known, _)| *known < end) {
-                    newest.insert(tape.header.node.clone(), (end, survey));
+                if newest.get(&tape.header.node).is_none_or(|known: &TapeSurvey| known.end < end) {
+                    let pods = facts.gateway_pods().filter(|_| !facts.lacks_gateway_routes());
+                    let gateways = pods.map(|pod| format!("{}/{}", pod.key.namespace, pod.workload.name)).collect();
+                    newest.insert(tape.header.node.clone(), TapeSurvey { end, gateways, survey });
                 }
             }
             ControlFlow::Continue(())
@@ -152,13 +154,23 @@ impl<'s> SearchedTapes<'s> {
     }
 }
 
-/// Merges the surveys of tapes with these ends. A gateway's faults come from the last tapes that know its routes.
-fn merge_by_age(mut surveys: Vec<(Option<Timestamp>, PathSurvey)>) -> PathSurvey {
-    surveys.sort_by_key(|(end, _)| std::cmp::Reverse(*end));
+struct TapeSurvey {
+    end: Option<Timestamp>,
+    /// The gateways whose routes the tape knows, as `namespace/workload`.
+    gateways: BTreeSet<String>,
+    survey: PathSurvey,
+}
+
+/// A gateway's faults come from the last tapes that know its routes.
+fn merge_by_age(mut surveys: Vec<TapeSurvey>) -> PathSurvey {
+    surveys.sort_by_key(|tape| std::cmp::Reverse(tape.end));
     let (mut all, mut last_ends) = (PathSurvey::default(), BTreeMap::new());
-    for (end, mut survey) in surveys {
+    for TapeSurvey { end, gateways, mut survey } in surveys {
+        for gateway in gateways {
+            last_ends.entry(gateway).or_insert(end);
+        }
         for route in &mut survey.routes {
-            let last_end = *last_ends.entry(route.gateway.full_name()).or_insert(end);
+            let last_end = last_ends.get(&route.gateway.full_name()).copied().flatten();
             route.fault.take_if(|_| end < last_end.and_then(|last| last.checked_sub(MAX_AGE_OF_FACTS).ok()));
         }
         all.merge(survey);
@@ -171,7 +183,7 @@ mod tests {
     use super::*;
     use tracer_api::{Fix, GatewayVisit, HostRoute, PathObject, RouteFault};
 
-    fn survey(end: i64, gateway: &str, is_broken: bool) -> (Option<Timestamp>, PathSurvey) {
+    fn survey(end: i64, gateway: &str, has_route: bool) -> TapeSurvey {
         let fault = RouteFault {
             reason: "no-healthy-upstream".into(),
             cause: None,
@@ -186,9 +198,11 @@ mod tests {
             object: PathObject { kind: "HTTPRoute".into(), namespace: "shop".into(), name: "shop".into() },
             clusters: Vec::new(),
             any_host: false,
-            fault: is_broken.then(|| fault.into()),
+            fault: Some(fault.into()),
         };
-        (Timestamp::from_second(end).ok(), PathSurvey { routes: vec![route], ..PathSurvey::default() })
+        let gateways = [route.gateway.full_name()].into();
+        let survey = PathSurvey { routes: Vec::from_iter(has_route.then_some(route)), ..PathSurvey::default() };
+        TapeSurvey { end: Timestamp::from_second(end).ok(), gateways, survey }
     }
 
     #[test]
