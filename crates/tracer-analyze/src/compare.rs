@@ -5,12 +5,14 @@
 //! | `changes` | the objects that differ, and what they can reach |
 //! | `calls` | the effect on a derived call |
 //! | `services` | the effect on the unknown clients of a Service |
+//! | `unverified` | the changed values that no simulation can try |
 //! | `gaps` | which gaps bear on the change |
 
 mod calls;
 mod changes;
 mod gaps;
 mod services;
+mod unverified;
 
 pub(crate) use changes::{find_changes, list_deleted};
 
@@ -30,8 +32,8 @@ use tracer_api::{
     AnalyzeAnswer, Coverage, DerivedCallImpact, Finding, Gap, ObjectImpact, RenderImpact, Severity, VERSION,
 };
 use tracer_istio::gap::GapKind;
-use tracer_istio::impact::{AccessLoss, Effect, find_access_losses};
-use tracer_istio::mesh::facts::{Delta, Kind, PolicyDirection};
+use tracer_istio::impact::{AccessLoss, Effect, ServerComparison, find_access_losses, hide_policies};
+use tracer_istio::mesh::facts::PolicyDirection;
 use tracer_istio::mesh::index::Index;
 
 const UNDO: &str = "Undo this part of the change, or move the clients first.";
@@ -83,14 +85,15 @@ pub(crate) fn judge(
     });
     let indexes = [&base.index, &new.index];
     let (reach, losses) = (ChangeReach::new(changes, indexes), find_access_losses(&base.index, &new.index, NOW));
-    let ports = ServiceJudge { indexes, charts: [&base.chart, &new.chart], reach: &reach }.find_lost_ports(&losses);
+    let (charts, servers) = ([&base.chart, &new.chart], ServerComparison::new(indexes, NOW));
+    let ports = ServiceJudge { indexes, charts, reach: &reach, servers }.find_lost_ports(&losses);
     let pairs = pair_calls(&base.seen, &new.seen);
     let judged = judge_calls(&pairs, [&mut base.index, &mut new.index], &reach, &losses);
     let calls = list_affected(&judged, &ports, &reach, changes);
     let is_empty = pairs.is_empty() && calls.is_empty() && findings.is_empty() && !changes.is_empty();
     let mut coverage = Coverage::new(is_empty.then(|| Gap::new(GapKind::NoEvidence, "the manifests imply no call")));
     gaps::add_gaps([&base.seen, &new.seen], &judged, &reach, &mut coverage);
-    coverage.extend(changes.iter().filter_map(ObjectDifference::find_unverified));
+    coverage.extend(unverified::find_gaps(changes));
     coverage.extend(describe_unknown(&calls, &findings));
     coverage.extend(describe_other_losses(&losses, &ports));
     for note in analysis.coverage.notes() {
@@ -127,7 +130,6 @@ fn pair_calls<'c>(base: &'c Baseline, new: &'c Baseline) -> Vec<CallPair<'c>> {
     all.map(pair).collect()
 }
 
-/// Judges all calls. This removes the policies from both indexes.
 fn judge_calls<'c>(
     pairs: &[CallPair<'c>],
     [before, after]: [&mut Index; 2],
@@ -138,10 +140,7 @@ fn judge_calls<'c>(
     let (mut judged, mut unguarded) = (Vec::new(), Vec::new());
     for pair in pairs {
         let judge = CallJudge { indexes: [before, after], reach, narrowing };
-        let is_stand_in = pair.key.from == MESH_CLIENTS;
-        let mut call = (!is_stand_in || pair.key.path.is_some()).then(|| judge.judge(*pair));
-        let meets_policy =
-            call.take_if(|_| is_stand_in).is_some_and(|call| call.verdicts[1].as_ref().is_some_and(is_denied));
+        let call = (pair.key.from != MESH_CLIENTS).then(|| judge.judge(*pair));
         let is_kept_out = |call: &JudgedCall| {
             pair.call.has_unknown_clients
                 && call.effect == Effect::None
@@ -149,24 +148,20 @@ fn judge_calls<'c>(
         };
         match call.filter(|call| !is_kept_out(call)) {
             Some(call) => judged.push((*pair, call)),
-            None => unguarded.push((*pair, meets_policy)),
+            None => unguarded.push(*pair),
         }
     }
     // A policy that keeps out a stand-in admits the real clients. Without the policies, the stand-in shows the rest of
     // their way. `losses` has what the policies take from them.
-    for index in [&mut *before, &mut *after] {
-        for kind in [Kind::AuthorizationPolicy, Kind::RequestAuthentication, Kind::NetworkPolicy] {
-            index.keys(kind).into_iter().for_each(|key| index.apply(NOW, &Delta::Remove(kind, key)));
-        }
+    let first_unguarded = judged.len();
+    {
+        let open = [hide_policies(before, NOW), hide_policies(after, NOW)];
+        let judge = CallJudge { indexes: [&open[0], &open[1]], reach, narrowing };
+        judged.extend(unguarded.into_iter().map(|pair| (pair, judge.judge(pair))));
     }
-    let judge = CallJudge { indexes: [before, after], reach, narrowing };
-    for (pair, meets_policy) in unguarded {
-        let mut call = judge.judge(pair);
-        if meets_policy && call.effect == Effect::Reroutes {
-            (call.effect, call.why) =
-                (Effect::Unknown, "it leads to another backend, which admits only certain clients");
-        }
-        judged.push((pair, call));
+    let servers = ServerComparison::new([before, after], NOW);
+    for (pair, call) in &mut judged[first_unguarded..] {
+        call.add_policies(&servers, pair.call.is_sure);
     }
     judged
 }

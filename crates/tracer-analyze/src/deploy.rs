@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use tracer_api::{ManifestPlace, Severity};
 use tracer_istio::assumed::API_SERVER_ADDRESS;
 use tracer_istio::mesh::facts::{
-    ControlPlane, Delta, Fact, INJECTOR_NAME, Kind, Labels, MeshConfig, MeshConfigMap, Namespace, Node, ObjectKey, Pod,
-    ServiceKind, Workload,
+    AuthorityRef, BackendTlsPolicy, ControlPlane, Delta, Fact, INJECTOR_NAME, Kind, Labels, MeshConfig, MeshConfigMap,
+    Namespace, Node, ObjectKey, Pod, ServiceKind, Workload,
 };
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Name;
@@ -33,6 +33,21 @@ pub struct MeshFacts {
     /// Objects that could not be read. Each is a gap of all answers.
     pub left_out: Vec<String>,
     pub input_gaps: InputGaps,
+}
+
+/// Drops the status of each BackendTLSPolicy whose missing authority is among the manifests.
+fn resolve_authorities(index: &mut Index, objects: &[SourceObject]) {
+    for object in objects.iter().filter(|own| own.kind() == "ConfigMap" && own.value["data"]["ca.crt"].is_string()) {
+        let mut policies = index.backend_tls_policies(object.namespace()).to_vec();
+        policies.retain(|policy| {
+            policy.is_unresolved
+                && matches!(&policy.authority, Some(AuthorityRef::ConfigMap(key)) if key.name == object.name())
+        });
+        for policy in policies {
+            let policy = BackendTlsPolicy { is_unresolved: false, ..BackendTlsPolicy::clone(&policy) };
+            index.apply(NOW, &Delta::Upsert(Box::new(Fact::BackendTLSPolicy(policy))));
+        }
+    }
 }
 
 /// Returns the facts after the rollout, in which the objects of `deleted` are gone.
@@ -86,6 +101,9 @@ pub(crate) fn deploy(
     for delta in deltas {
         let delta = merge_with_mesh(index, index.keep_status(delta));
         index.apply(NOW, &delta);
+    }
+    if has_mesh {
+        resolve_authorities(index, objects);
     }
     for deployment in workloads.iter().filter_map(GatewayDeployment::read) {
         let service = deployment.update_service(index).filter(|_| deployment.is_deployed(index));

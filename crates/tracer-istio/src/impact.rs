@@ -25,7 +25,7 @@ mod routes;
 mod strict;
 mod tracked;
 
-pub use access::{AccessLoss, count_open_rules, find_access_losses};
+pub use access::{AccessLoss, ServerComparison, find_access_losses, hide_policies};
 pub use change::{ChangedObject, InvalidChange, ObjectAction, is_unsimulated};
 pub use connection::{
     DistinctConnection, Peer, SentBytes, SentKind, UnresolvedPeer, WorkloadPods, restore_ended_pods, restore_replicas,

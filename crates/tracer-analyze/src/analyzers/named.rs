@@ -27,6 +27,8 @@ use tracer_istio::predict::predict;
 use tracer_istio::verdict::{Class, Reason};
 use tracer_istio::walk::outcome::{ClientBytes, MaybeKnown};
 
+const SWITCHED_OFF: &str = "Its section has `enabled: false`.";
+
 /// Parts of the keys whose addresses are not called.
 const PASSIVE_KEYS: [&str; 20] = [
     "listen",
@@ -111,7 +113,7 @@ pub(super) fn find_calls(evidence: &Evidence<'_>, report: &mut AnalysisReport) -
                 add_doubt(&mut call, "It can create workloads or routes, so it may only pass the host on to them.");
             }
             if search.setting.is_switched_off {
-                add_doubt(&mut call, "Its section has `enabled: false`.");
+                add_doubt(&mut call, SWITCHED_OFF);
             }
             if search.is_shared && !search.is_known_use() {
                 let NameSearch { setting, address, .. } = *search;
@@ -258,6 +260,11 @@ impl<'s> NameSearch<'s> {
             path: None,
             send: self.address.first_bytes(self.evidence.table).unwrap_or(FirstBytes::Tcp).code().into(),
             class: Class::Rejected.code().into(),
+        };
+        let (severity, message) = if severity == Severity::Error && self.setting.is_switched_off {
+            (Severity::Hint, format!("{message} {SWITCHED_OFF}"))
+        } else {
+            (severity, message)
         };
         let finding = new_finding(
             severity,

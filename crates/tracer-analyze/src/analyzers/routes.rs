@@ -244,10 +244,14 @@ fn find_egress_calls(chart: &Chart<'_>, index: &Index, at: usize) -> Vec<Implied
 
 fn report_shadowed_rules(chart: &Chart<'_>, index: &Index, objects: &RoutingObjects, report: &mut AnalysisReport) {
     let keys = objects.0.keys().filter(|(kind, _)| *kind == Kind::VirtualService);
-    for ShadowedRule { rule, earlier, host } in keys.flat_map(|(_, key)| find_shadowed_rules(index, key)) {
+    for ShadowedRule { rule, path, host } in keys.flat_map(|(_, key)| find_shadowed_rules(index, key)) {
         let Some(place) = objects.find_field(&rule) else { continue };
         let effect = host.map_or_else(|| "answers them itself".to_owned(), |host| format!("sends them to {host}"));
-        let message = format!("{rule} gets no request, because {} takes them first and {effect}.", earlier.path);
+        // Without positions, the finding stays the same if a change adds a rule.
+        let (key, path) = (&rule.key, path.map(|path| format!(" for {path}")).unwrap_or_default());
+        let message = format!(
+            "A rule{path} of VirtualService {key} gets no request, because an earlier one takes them and {effect}."
+        );
         let remedy = "Put the narrower rule first, or delete the unused one.";
         report.add(new_finding(Severity::Hint, FindingCheck::Route, chart.describe(&place), message, remedy));
     }

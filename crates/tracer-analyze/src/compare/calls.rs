@@ -9,7 +9,7 @@ use std::collections::HashSet;
 use tracer_api::{ObjectName, Severity};
 use tracer_istio::assumed::is_assumed;
 use tracer_istio::gap::GapKind;
-use tracer_istio::impact::{CallPrediction, Effect, find_caveat_object};
+use tracer_istio::impact::{CallPrediction, Effect, ServerComparison, find_caveat_object};
 use tracer_istio::mesh::facts::{Kind, ObjectKey};
 use tracer_istio::mesh::hosts::list_patterns;
 use tracer_istio::mesh::index::{AddressOwner, Index};
@@ -69,6 +69,25 @@ fn always_fails(verdict: &Verdict) -> bool {
 
 pub(super) fn is_denied(prediction: &CallPrediction) -> bool {
     list_ends(&prediction.verdict).any(|(reason, _)| is_denial(reason))
+}
+
+impl JudgedCall {
+    /// Adds to a call that was judged without policies what they mean for its new way.
+    pub(super) fn add_policies(&mut self, servers: &ServerComparison<'_>, is_sure: bool) {
+        let [Some(before), Some(after)] = &self.verdicts else { return };
+        let is_decrypted = self.effect == Effect::Decrypts;
+        if matches!(self.effect, Effect::Breaks | Effect::Mends) || always_fails(&before.verdict) {
+            return;
+        }
+        let Some(loss) = servers.compare_ways([before, after], is_decrypted) else { return };
+        self.effect =
+            if loss.is_total && is_sure && self.effect != Effect::Unknown { Effect::Breaks } else { Effect::Unknown };
+        self.why = match (is_decrypted, loss.is_total) {
+            (true, _) => "it loses mutual TLS, and the policies of its backend need the client's identity",
+            (false, true) => "it leads to another backend, which admits no call",
+            (false, false) => "it leads to another backend, which admits only certain clients",
+        };
+    }
 }
 
 impl CallJudge<'_> {

@@ -1,13 +1,12 @@
 //! The objects that differ between two renders, and the subjects that each of them can reach.
 
 use crate::NOW;
-use crate::chart::{describe_object, items, text};
+use crate::chart::{items, text};
 use crate::input::find_operated_namespace;
 use crate::subject::{Subject, name_object, name_workload};
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap, HashSet};
-use tracer_api::{Gap, ObjectName};
-use tracer_istio::gap::GapKind;
+use tracer_api::ObjectName;
 use tracer_istio::impact::ObjectAction;
 use tracer_istio::mesh::facts::{Kind, Labels, ObjectKey};
 use tracer_istio::mesh::index::Index;
@@ -30,21 +29,11 @@ const SELECTORS: [&str; 5] = [
 /// The fields of a route's rule that only limit how long and how often a request is tried.
 const PATIENCE: [&str; 4] = ["retries", "retry", "timeout", "timeouts"];
 
-/// The fields whose values no simulation can try, each with its kind and the pointer of its parent or list of parents.
-const UNVERIFIED: [(&str, &str, &[&str]); 2] = [
-    (
-        "RequestAuthentication",
-        "/spec/jwtRules",
-        &["jwksUri", "forwardOriginalToken", "outputClaimToHeaders", "outputPayloadToHeader"],
-    ),
-    ("BackendTLSPolicy", "/spec", &["validation"]),
-];
-
 /// An object that is not the same in both renders.
 pub(crate) struct ObjectDifference<'o> {
     /// The newest version.
     pub(crate) object: &'o SourceObject,
-    former: Option<&'o SourceObject>,
+    pub(super) former: Option<&'o SourceObject>,
     pub(crate) action: ObjectAction,
 }
 
@@ -91,7 +80,7 @@ pub(crate) fn list_deleted<'o>(changes: &[ObjectDifference<'o>]) -> Vec<&'o Sour
 }
 
 /// Returns whether `new` differs from `old` only by further items at the ends of lists.
-fn only_gains_items(old: &Value, new: &Value) -> bool {
+pub(super) fn only_gains_items(old: &Value, new: &Value) -> bool {
     match (old, new) {
         (Value::Array(old), Value::Array(new)) => {
             old.len() <= new.len() && old.iter().zip(new).all(|(old, new)| only_gains_items(old, new))
@@ -117,32 +106,6 @@ fn find_substance(object: &SourceObject) -> Value {
         rules.filter_map(Value::as_object_mut).for_each(|rule| rule.retain(|key, _| !PATIENCE.contains(&&**key)));
     }
     value
-}
-
-impl<'o> ObjectDifference<'o> {
-    /// Returns a gap if the change replaces or removes a value that has worked, and that is not simulated.
-    pub(super) fn find_unverified(&self) -> Option<Gap> {
-        let (_, pointer, fields) = UNVERIFIED.iter().find(|(kind, ..)| *kind == self.object.kind())?;
-        let list = |object: &'o SourceObject, field: &str| -> Vec<[&'o Value; 2]> {
-            let parents = object.value.pointer(pointer).into_iter().flat_map(|parent| items(parent).chain([parent]));
-            // Without a `jwksUri`, istiod discovers the keys.
-            let is_used = |[_, value]: &[&Value; 2]| field == "jwksUri" || !value.is_null() && **value != false;
-            parents
-                .filter(|parent| parent.is_object())
-                .map(|parent| [&parent["issuer"], &parent[field]])
-                .filter(is_used)
-                .collect()
-        };
-        let former = self.former?;
-        let field = fields.iter().find(|field| {
-            let kept = list(self.object, field);
-            // The comparison of the policies shows a lost issuer.
-            let is_replaced = |value: &[&Value; 2]| **field != "jwksUri" || kept.iter().any(|new| new[0] == value[0]);
-            list(former, field).iter().any(|value| !kept.contains(value) && is_replaced(value))
-        })?;
-        let says = format!("the change of {field} in {} is not simulated", describe_object(self.object));
-        Some(Gap::new(GapKind::Change, says).about([name_object(self.object)]))
-    }
 }
 
 impl ChangeRole {

@@ -6,10 +6,10 @@ use crate::call::is_metrics_port;
 use crate::chart::{Chart, ChartWorkload, Place, describe_workload};
 use crate::report::list_names;
 use crate::subject::{Subject, name_workload};
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use tracer_api::{ManifestPlace, ObjectName};
-use tracer_istio::impact::{AccessLoss, Effect, count_open_rules};
+use tracer_istio::impact::{AccessLoss, Effect, ServerComparison};
 use tracer_istio::mesh::facts::{Enrolment, Kind, ObjectKey, Pod, PolicyDirection, Transport};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::mesh::registry::{RegistryPort, RegistryService};
@@ -32,6 +32,7 @@ pub(super) struct ServiceJudge<'j> {
     pub(super) indexes: [&'j Index; 2],
     pub(super) charts: [&'j Chart<'j>; 2],
     pub(super) reach: &'j ChangeReach,
+    pub(super) servers: ServerComparison<'j>,
 }
 
 /// A pod behind a port of a Service, and its own port.
@@ -46,7 +47,7 @@ fn is_declared((pod, port): &PortServer<'_>) -> bool {
 }
 
 fn mentions_port(workload: &ChartWorkload<'_>, port: u16) -> bool {
-    workload.template.to_string().contains(&port.to_string())
+    workload.template.to_string().split(|c: char| !c.is_ascii_digit()).any(|number| number.parse() == Ok(port))
 }
 
 pub(super) fn describe_policies(loss: &AccessLoss) -> String {
@@ -54,11 +55,16 @@ pub(super) fn describe_policies(loss: &AccessLoss) -> String {
     list_names(names.iter())
 }
 
+fn describe_loss(loss: &AccessLoss, place: &str) -> String {
+    let [calls, end] = if loss.is_total { ["no call", " any more"] } else { ["fewer calls", ""] };
+    format!("the policies of {} admit {calls}{place}{end} ({})", loss.workload, describe_policies(loss))
+}
+
 pub(super) fn name_policies(loss: &AccessLoss) -> impl Iterator<Item = ObjectName> {
     loss.policies.iter().map(|(kind, key)| ObjectName::new(*kind, key))
 }
 
-impl ServiceJudge<'_> {
+impl<'j> ServiceJudge<'j> {
     pub(super) fn find_lost_ports(&self, losses: &[AccessLoss]) -> Vec<LostPort> {
         let mut by_server = HashMap::new();
         for loss in losses.iter().filter(|loss| loss.direction == PolicyDirection::Ingress) {
@@ -77,8 +83,8 @@ impl ServiceJudge<'_> {
 
     fn judge_port(
         &self,
-        service: &RegistryService,
-        port: &RegistryPort,
+        service: &'j RegistryService,
+        port: &'j RegistryPort,
         losses: &HashMap<&ObjectKey, &AccessLoss>,
     ) -> Option<LostPort> {
         let servers = list_servers(self.indexes[0], service, port);
@@ -90,14 +96,12 @@ impl ServiceJudge<'_> {
         let is_gone = of_port.is_some();
         let of_access = || {
             let loss = of_policies?;
-            let (effect, calls) =
-                if loss.is_total { (Effect::Breaks, "no call any more") } else { (Effect::Unknown, "fewer calls") };
-            Some((effect, format!("the policies of {} admit {calls} ({})", loss.workload, describe_policies(loss))))
+            Some((if loss.is_total { Effect::Breaks } else { Effect::Unknown }, describe_loss(loss, "")))
         };
         let (effect, why) = of_port
             .into_iter()
             .chain(of_access())
-            .chain(self.find_closed_port(service, port, servers[0]))
+            .chain(self.find_closed_port(service, port, &servers))
             .min_by_key(|(effect, _)| *effect)?;
         let ObjectKey { namespace, name } = &service.key;
         let place = self.charts.iter().rev().find_map(|chart| {
@@ -119,39 +123,29 @@ impl ServiceJudge<'_> {
         })
     }
 
-    /// Compares the rules that can admit a call at the pods behind a port. These change without any change of a policy if
-    /// the Service leads to another port or workload, or if its pods take part in the mesh in another way.
+    /// Compares each workload behind a port with its former self, or else with the former workloads.
     fn find_closed_port(
         &self,
         service: &RegistryService,
         port: &RegistryPort,
-        (old, target): PortServer<'_>,
+        servers: &[PortServer<'j>],
     ) -> Option<(Effect, String)> {
-        let [before, after] = self.indexes;
+        let after = self.indexes[1];
         let service = after.service(&service.key)?;
-        let servers = list_servers(after, service, service.port(port.number)?);
-        let &(new, reached) = servers.iter().find(|(pod, _)| pod.key == old.key).or(servers.first())?;
-        let [had, has] = [count_open_rules(before, old, target, NOW), count_open_rules(after, new, reached, NOW)];
-        let has_moved = (&old.workload, target, &old.enrolment) != (&new.workload, reached, &new.enrolment);
-        let has_fewer = had.iter().zip(has).any(|(had, has)| has.unwrap_or(usize::MAX) < had.unwrap_or(usize::MAX));
-        let (effect, rules) = match (had.contains(&Some(0)), has.contains(&Some(0))) {
-            // A scraper may use the merged metrics, and a client outside the mesh needs no tunnel.
-            (false, true)
-                if !has_moved && is_metrics_port(&port.name) || old.enrolment != new.enrolment && has[0] != Some(0) =>
-            {
-                (Effect::Unknown, "no rule")
-            }
-            (false, true) => (Effect::Breaks, "no rule"),
-            (false, false) if has_moved && has_fewer => (Effect::Unknown, "fewer rules"),
-            _ => return None,
-        };
-        Some((
-            effect,
-            format!(
-                "the policies of {} have {rules} that can admit a call to its port {reached}",
-                describe_workload(new)
-            ),
-        ))
+        let [old, new] = [servers, &list_servers(after, service, service.port(port.number)?)].map(|all| {
+            all.iter().map(|(pod, port)| (name_workload(pod), (&***pod, *port))).collect::<BTreeMap<_, _>>()
+        });
+        let former: Vec<_> = old.values().copied().collect();
+        let has_former = new.keys().any(|workload| old.contains_key(workload));
+        let closed = new.iter().filter_map(|(workload, server)| {
+            let same = old.get(workload).map(std::slice::from_ref);
+            let loss = self.servers.compare_ports(same.unwrap_or(&former), *server)?;
+            // A scraper may use the merged metrics, and routes may keep all calls from a further workload.
+            let is_sure = loss.is_total && !is_metrics_port(&port.name) && (same.is_some() || !has_former);
+            let why = describe_loss(&loss, &format!(" to its port {}", server.1));
+            Some((if is_sure { Effect::Breaks } else { Effect::Unknown }, why))
+        });
+        closed.min_by_key(|(effect, _)| *effect)
     }
 
     /// Returns the new port of a server's probes, if they have left the called port and no setting names that any more.

@@ -31,11 +31,13 @@ pub(super) struct WordReader<'t> {
     sections: usize,
     /// The sections with `enabled: false`.
     switched_off: HashSet<usize>,
+    /// Whether each key that ends in `enabled` is always `false`, by its path without that end.
+    switches: HashMap<String, bool>,
 }
 
 impl<'t> WordReader<'t> {
     pub(super) fn new(table: &'t Applications) -> Self {
-        let (values, key, prefix, open, switched_off) = Default::default();
+        let (values, key, prefix, open, switched_off, switches) = Default::default();
         Self {
             table,
             values,
@@ -46,6 +48,7 @@ impl<'t> WordReader<'t> {
             open,
             sections: 0,
             switched_off,
+            switches,
         }
     }
 
@@ -110,8 +113,11 @@ impl<'t> WordReader<'t> {
     /// `part` is the word with the separator behind it.
     fn read_word(&mut self, word: &str, part: &str, place: &Place) {
         let (is_key, is_listed) = (word.ends_with(':') || part.ends_with('='), part.ends_with(','));
-        if word == "false" && self.key.name == "enabled" && self.key.path != "enabled" {
-            self.switched_off.extend(self.open.last().map(|(section, _)| *section));
+        let feature = self.key.path.strip_suffix("enabled").filter(|feature| !feature.is_empty());
+        if let Some((feature, is_on)) = feature.zip(word.parse::<bool>().ok()) {
+            *self.switches.entry(feature.to_owned()).or_insert(true) &= !is_on;
+            let section = self.open.last().filter(|_| !is_on && self.key.name == "enabled");
+            self.switched_off.extend(section.map(|(section, _)| *section));
         }
         let address = Address::parse(word);
         let is_unmistakable = address.as_ref().is_some_and(Address::is_unmistakable);
@@ -179,12 +185,16 @@ impl<'t> WordReader<'t> {
             [Some(&setting.place), None].into_iter().find_map(|line| *ports.get(&(*section, line, stem))?)
         };
         let found: Vec<Option<u16>> = self.values.iter().map(find_port).collect();
+        let is_below_switch = |path: &str| {
+            !self.switches.is_empty()
+                && (1..path.len()).any(|end| path.get(..end).and_then(|start| self.switches.get(start)) == Some(&true))
+        };
         self.values
             .into_iter()
             .zip(found)
             .map(|((setting, section), port)| Setting {
                 port,
-                is_switched_off: self.switched_off.contains(&section),
+                is_switched_off: self.switched_off.contains(&section) || is_below_switch(&setting.key.path),
                 ..setting
             })
             .collect()

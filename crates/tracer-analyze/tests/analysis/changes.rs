@@ -37,7 +37,7 @@ fn render(lines: &str, label: &str) -> SourceObjects {
             "Deployment" => "apps/v1",
             "Service" | "Secret" | "Namespace" => "v1",
             "NetworkPolicy" => "networking.k8s.io/v1",
-            "HTTPRoute" => "gateway.networking.k8s.io/v1",
+            "HTTPRoute" | "BackendTLSPolicy" => "gateway.networking.k8s.io/v1",
             "HelmRelease" => "helm.toolkit.fluxcd.io/v2",
             "OCIRepository" | "Database" => "example.com/v1",
             _ if kind.contains("Auth") => "security.istio.io/v1",
@@ -254,8 +254,69 @@ fn other_keys_for_tokens_are_a_gap_and_a_further_audience_is_none() {
         PLATFORM,
         "+RequestAuthentication shop/token {jwtRules: [{issuer: me, audiences: [a], jwksUri: 'https://me.example/keys'}]}",
     );
-    assert_conclusion(&base, "clear", &["[a] => [a, b]"]);
-    assert_conclusion(&base, "incomplete", &["[a] => [b]", "/keys => /kyes"]);
+    let renamed = "shop/token => shop/other";
+    assert_conclusion(&base, "clear", &["[a] => [a, b]", renamed]);
+    assert_conclusion(&base, "incomplete", &["[a] => [b]", "/keys => /kyes", &format!("{renamed}; /keys => /kyes")]);
+    let unused = edit(&base, "{jwtRules => {selector: {matchLabels: {app: elsewhere}}, jwtRules");
+    assert_conclusion(&unused, "incomplete", &["issuer: me => issuer: you"]);
+}
+
+#[test]
+fn what_no_call_can_try_is_a_gap() {
+    let policy = "+BackendTLSPolicy shop/tls {targetRefs: [{group: '', kind: Service, name: web}], validation: {hostname: a.example, wellKnownCACertificates: System}}";
+    let is_gap =
+        |base: &str, edits: &str| compare(base, edits).gaps.iter().any(|gap| gap.says.starts_with("the change of"));
+    let (base, open) = (edit(PLATFORM, policy), "Service shop/web { => Service shop/web {type: LoadBalancer, ");
+    assert!(is_gap(PLATFORM, policy) && is_gap(&base, "shop/tls => shop/new; a.example => b.example"));
+    assert!(!is_gap(&base, "shop/tls => shop/new") && !is_gap(PLATFORM, open));
+    assert!(is_gap(&edit(PLATFORM, open), "LoadBalancer => ClusterIP"));
+}
+
+/// A Service without known clients, and a second one.
+const SERVERS: &str = "
+Deployment shop/api {image: api, ports: [{name: http, containerPort: 8080}, {name: admin, containerPort: 9090}]} + tier: api
+Deployment shop/other {image: other, ports: [{name: http, containerPort: 7070}]}
+Service shop/api {selector: {tier: api}, ports: [{name: http, port: 80, targetPort: http}]}
+Service shop/other {selector: {app: other}, ports: [{name: http, port: 80, targetPort: 7070}]}
+VirtualService shop/api {hosts: [api], http: [{route: [{destination: {host: api}}]}]}
+PeerAuthentication shop/open {mtls: {mode: PERMISSIVE}}
+";
+
+#[test]
+fn the_policies_count_at_the_port_and_workload_that_calls_reach() {
+    let policy = |name: &str, spec: &str| format!("+AuthorizationPolicy shop/{name} {{{spec}}}");
+    let of_api = |spec: &str| policy("api", &format!("selector: {{matchLabels: {{app: api}}}}, {spec}"));
+    let (front, moved) = ("rules: [{from: [{source: {namespaces: [front]}}]}]", "containerPort: 8080 => containerPort: 8081");
+    let ports = |action, ports| of_api(&format!("action: {action}, rules: [{{to: [{{operation: {{{ports}}}}}]}}]"));
+    let two = "rules: [{from: [{source: {namespaces: [a]}}], to: [{operation: {ports: ['8080']}}]}, {from: [{source: {namespaces: [b]}}]}]";
+    let (all, only_api) = (policy("all", front), format!("{}; {}", policy("none", ""), of_api(front)));
+    let rename = "Deployment shop/api => Deployment shop/next";
+    let canary = "+Deployment shop/next {image: api, ports: [{name: http, containerPort: 8080}]} + tier: api";
+    let split = "{host: api}} => {host: api}, weight: 10}, {destination: {host: other}, weight: 90}";
+    let plain = "+DestinationRule shop/api {host: api, trafficPolicy: {tls: {mode: DISABLE}}}";
+    let strangers = of_api("action: DENY, rules: [{from: [{source: {notNamespaces: [front]}}]}]");
+    let needs_token = of_api("rules: [{from: [{source: {requestPrincipals: ['*']}}]}]");
+    for (base, edits, expected) in [
+        (&ports("DENY", "notPorts: ['8080']"), moved, "problems"),
+        (&ports("DENY", "ports: ['8081']"), moved, "problems"),
+        (&ports("DENY", "ports: ['8082']"), moved, "clear"),
+        (&ports("ALLOW", "notPorts: ['8081']"), moved, "problems"),
+        (&of_api(two), "targetPort: http => targetPort: admin", "incomplete"),
+        (&only_api, rename, "problems"),
+        (&all, rename, "clear"),
+        (&all, &format!("{rename}; front => frnot"), "incomplete"),
+        (&only_api, canary, "problems"),
+        (&all, canary, "clear"),
+        (&only_api, split, "problems"),
+        (&policy("other", &format!("selector: {{matchLabels: {{app: other}}}}, {front}")), split, "incomplete"),
+        (&all, split, "clear"),
+        (&all, plain, "problems"),
+        (&ports("ALLOW", "ports: ['8080']"), plain, "clear"),
+        (&strangers, "PERMISSIVE => DISABLE", "problems"),
+        (&policy("unused", "selector: {matchLabels: {app: none}}"), &needs_token, "incomplete"),
+    ] {
+        assert_conclusion(&edit(SERVERS, base), expected, &[edits]);
+    }
 }
 
 #[test]
@@ -330,10 +391,15 @@ fn an_error_needs_a_sure_call_and_a_sure_failure() {
 
 #[test]
 fn an_address_of_a_feature_that_is_off_is_a_hint() {
-    for (is_enabled, expected) in [(true, Severity::Error), (false, Severity::Hint)] {
-        let file = format!(
-            "links:\n  board:\n    enabled: {is_enabled}\n    url: http://web:80\n  other:\n    enabled: false\n"
-        );
+    for (name, file, expected) in [
+        ("a.yaml", "{board: {enabled: true, url: 'http://web:80'}, other: {enabled: false}}", Severity::Error),
+        ("a.yaml", "{board: {url: 'http://web:80', tls: {enabled: false}}}", Severity::Error),
+        ("a.yaml", "{boards: [{enabled: false}, {enabled: true, url: 'http://web:80'}]}", Severity::Error),
+        ("a.yaml", "{board: {enabled: false, url: 'http://web:80'}}", Severity::Hint),
+        ("a.yaml", "{board: {enabled: false, url: 'http://web:81'}}", Severity::Hint),
+        ("a.yaml", "{board: {enabled: false, client: {url: 'http://web:80'}}}", Severity::Hint),
+        ("a.properties", "board.enabled=false\nboard.url=http://web:80", Severity::Hint),
+    ] {
         let mut web = workload("web", 1, "image: web");
         web["spec"]["template"]["spec"]["containers"][0]["volumeMounts"] = serde_json::json!([]);
         let policy = object("security.istio.io/v1", "AuthorizationPolicy", "none", "{}");
@@ -341,9 +407,9 @@ fn an_address_of_a_feature_that_is_off_is_a_hint() {
             workload("cart", 1, "image: cart"),
             web,
             service("web", "{name: http, port: 80}"),
-            config(&[("app.yaml", &file)]),
+            config(&[(name, file)]),
             policy,
         ];
-        assert_eq!(analyze(&objects).findings[0].severity, expected);
+        assert_eq!(analyze(&objects).findings[0].severity, expected, "{file}");
     }
 }

@@ -2,8 +2,8 @@
 
 use crate::mesh::authorization::{self, AccessRequest, ClientIdentity, HttpAccess};
 use crate::mesh::facts::{
-    Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, HttpRoute, ObjectKey, Pod,
-    RequestAuthentication,
+    Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Enrolment, HttpRoute,
+    ObjectKey, Pod, RequestAuthentication,
 };
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::index::Index;
@@ -228,7 +228,7 @@ pub(super) fn name_http_routes(index: &Index, service: &RegistryService, port: u
 
 /// Returns whether the policies of a pod with a sidecar deny a client's calls to a port, whatever their requests are.
 pub fn denies_every_request(index: &Index, (client, has_identity): (&Pod, bool), to: Endpoint, as_of: Ktime) -> bool {
-    index.pod_at(to.ip, as_of).is_some_and(|server| {
+    index.pod_at(to.ip, as_of).filter(|pod| matches!(*pod.enrolment, Enrolment::Sidecar(_))).is_some_and(|server| {
         let guard = Guard::of_pod(index, server, as_of);
         let request = guard.see_call(Some(client), has_identity, to, Some(guard.any_request()));
         authorization::check_access(guard.scope.mesh, &guard.policies, &request).denied_by.is_some()

@@ -11,7 +11,8 @@ use rustc_hash::FxHashMap as HashMap;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShadowedRule {
     pub rule: ObjectField,
-    pub earlier: ObjectField,
+    /// The path of its first condition.
+    pub path: Option<Name>,
     /// The first destination of the earlier rule. `None` if the proxy answers itself.
     pub host: Option<Name>,
 }
@@ -28,14 +29,19 @@ struct EarlierRules<'r> {
 pub fn find_shadowed_rules(index: &Index, key: &ObjectKey) -> Vec<ShadowedRule> {
     let Some(routes) = index.routes_of_object(Kind::VirtualService, key) else { return Vec::new() };
     let (any, mut earlier, mut found) = ([HttpMatch::default()], EarlierRules::default(), Vec::new());
-    let name = |rule| route_field(index, routes, Some(rule), ["", ""]);
     for rule in &routes.http {
         let matches = if rule.matches.is_empty() { &any[..] } else { &rule.matches };
         let takers: Option<Vec<_>> = matches.iter().map(|matched| earlier.find_taker(matched)).collect();
         let differs = |taker: &&HttpRoute| (&taker.route, taker.response) != (&rule.route, rule.response);
         if let Some(taker) = takers.into_iter().flatten().find(differs) {
             let host = taker.route.first().map(|destination| destination.host.clone());
-            found.push(ShadowedRule { rule: name(rule), earlier: name(taker), host });
+            let path = match &matches[0].uri {
+                Some(StringMatch::Exact(path) | StringMatch::Prefix(path) | StringMatch::Regex(path)) => {
+                    Some(path.clone())
+                }
+                _ => None,
+            };
+            found.push(ShadowedRule { rule: route_field(index, routes, Some(rule), ["", ""]), path, host });
         }
         for matched in matches {
             earlier.add(matched, rule);

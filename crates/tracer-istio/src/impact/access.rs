@@ -2,21 +2,22 @@
 //! that no known call stands for.
 
 mod cover;
+mod port;
 
-use super::reach::STATUS_PORTS;
+pub use port::ServerComparison;
+
 use crate::mesh::facts::{
-    Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Enrolment, JwtRule, Kind,
-    MtlsMode, NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, ObjectKey, Pod, PolicyDirection, PolicyTarget,
-    PortSelection, RequestAuthentication, Sidecar,
+    Attribute, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Enrolment, JwtRule, Kind, NetworkPeer,
+    NetworkPolicy, NetworkRule, ObjectKey, Pod, PolicyDirection, PolicyTarget, RequestAuthentication, Sidecar,
 };
 use crate::mesh::gateway::find_gateway_policies;
 use crate::mesh::index::Index;
-use crate::mesh::peer_authentication::pod_mtls_mode;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::waypoint::{find_pod_waypoint, find_service_waypoint};
-use crate::net::{HBONE_PORT, Ktime};
+use crate::net::Ktime;
 use cover::{NamedClient, can_be_same, covers_access, covers_connections, list_clients};
 use rustc_hash::{FxHashMap as HashMap, FxHashSet as HashSet};
+use std::ops::Deref;
 
 /// Calls of one workload, or to it, that its policies admitted and may no longer admit.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -72,52 +73,15 @@ pub fn find_access_losses(before: &Index, after: &Index, as_of: Ktime) -> Vec<Ac
     losses
 }
 
-/// Returns how many ALLOW rules, and how many rules of NetworkPolicies, can admit a call to a port of a pod. `None` means
-/// that no such policy applies.
-pub fn count_open_rules(index: &Index, pod: &Pod, port: u16, as_of: Ktime) -> [Option<usize>; 2] {
-    let is_ambient = matches!(*pod.enrolment, Enrolment::Ambient(_));
-    let lacks_identity =
-        !is_ambient && pod_mtls_mode(index, pod, port).is_some_and(|found| found.mode == MtlsMode::Disable);
-    let (policies, tokens) = find_own_policies(ProxyScope::new(index, pod, as_of));
-    let reads_tokens = tokens.iter().any(|policy| !policy.rules.is_empty()) || index.has_extensions();
-    let can_match = |condition: &AttributeMatch| match condition.attribute {
-        ref attribute if is_ambient && attribute.is_http_only() => false,
-        _ if condition.values.is_empty() => true,
-        Attribute::DestinationPort => condition.values.iter().any(|value| value.parse() == Ok(port)),
-        Attribute::SourcePrincipal | Attribute::SourceNamespace | Attribute::SourceServiceAccount => !lacks_identity,
-        Attribute::RequestPrincipal
-        | Attribute::RequestAudiences
-        | Attribute::RequestPresenter
-        | Attribute::RequestClaim(_) => reads_tokens,
-        _ => true,
-    };
-    let is_open = |rule: &&&AuthorizationRule| {
-        rule.when.iter().all(can_match)
-            && [&rule.from, &rule.to]
-                .iter()
-                .all(|any| any.is_empty() || any.iter().any(|all| all.iter().all(can_match)))
-    };
-    let is_excluded =
-        matches!(&*pod.enrolment, Enrolment::Sidecar(proxy) if proxy.capture.exclude_inbound_ports.contains(&port));
-    // The ports of the proxy itself have no policies.
-    let allowed =
-        list_rules(&policies, &AuthorizationAction::Allow).filter(|_| !is_excluded && !STATUS_PORTS.contains(&port));
-    let on_wire = if is_ambient { HBONE_PORT } else { port };
-    let has_port = |entry: &NetworkPort| match &entry.ports {
-        PortSelection::All => true,
-        PortSelection::Range(first, last) => (first..=last).contains(&&on_wire),
-        PortSelection::Named(name) => {
-            pod.template.named_ports.iter().any(|named| (&named.name, named.number) == (name, on_wire))
+/// Returns the facts without the policies that [`find_access_losses`] compares. They come back when the result is dropped.
+pub fn hide_policies(index: &mut Index, as_of: Ktime) -> impl Deref<Target = Index> {
+    let mut trial = index.trial();
+    for kind in [Kind::AuthorizationPolicy, Kind::RequestAuthentication, Kind::NetworkPolicy] {
+        for key in trial.keys(kind) {
+            trial.remove(as_of, kind, &key);
         }
-    };
-    let policies = index.selecting_policies(pod, PolicyDirection::Ingress);
-    let admitting = policies
-        .iter()
-        .flat_map(|policy| &policy.ingress)
-        .flatten()
-        .filter(|rule| rule.ports.is_empty() || rule.ports.iter().any(has_port));
-    let is_isolated = !policies.is_empty() && !pod.host_network && decide_alone(index, &policies);
-    [allowed.map(|rules| rules.iter().filter(is_open).count()), is_isolated.then(|| admitting.count())]
+    }
+    trial
 }
 
 /// Returns whether the NetworkPolicies are read in full, and no policy of a network plugin can admit more.

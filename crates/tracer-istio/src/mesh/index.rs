@@ -497,7 +497,7 @@ impl Index {
         )
     }
 
-    pub(crate) fn backend_tls_policies(&self, namespace: &str) -> &[Arc<BackendTlsPolicy>] {
+    pub fn backend_tls_policies(&self, namespace: &str) -> &[Arc<BackendTlsPolicy>] {
         self.backend_tls_policies.in_namespace(namespace)
     }
 

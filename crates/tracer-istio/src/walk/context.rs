@@ -45,6 +45,8 @@ pub(super) struct CallContext<'a> {
     pub(super) policies: PolicyUse<'a>,
     /// Whether `to` is the load balancer of a gateway. `destination` is then the gateway's Service.
     pub(super) is_through_load_balancer: bool,
+    /// Whether a gateway has replaced the client's `X-Forwarded-Proto`.
+    pub(super) has_replaced_scheme: bool,
     /// The gateways that the call has passed, each with its port and the bytes that it got.
     pub(super) passed: &'a [(&'a Pod, u16, &'a ClientBytes)],
 }
@@ -208,6 +210,7 @@ impl<'a> CallContext<'a> {
             caveats,
             policies,
             is_through_load_balancer: false,
+            has_replaced_scheme: false,
             passed: &[],
         };
         let is_outside = matches!(destination, AddressOwner::External | AddressOwner::Unknown(_));

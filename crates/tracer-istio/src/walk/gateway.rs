@@ -342,6 +342,14 @@ impl<'a> GatewayProxy<'_, 'a> {
             destination,
             caveats: Vec::new(),
             passed: &passed,
+            has_replaced_scheme: self
+                .client
+                .call
+                .request
+                .iter()
+                .flat_map(|head| &head.headers)
+                .any(|(name, _)| name == "x-forwarded-proto")
+                && self.client.passed.is_empty(),
             is_through_load_balancer: false,
             ..*self.client
         };

@@ -191,7 +191,8 @@ impl<'a> LeftOutParts<'_, 'a> {
             FieldScope::ClientAddress => self.context.source.filter(|pod| pod.is_gateway()).is_some_and(|pod| {
                 let rules = find_gateway_policies(&self.scope_of(pod)).0.into_iter().flat_map(|policy| &policy.rules);
                 let mut conditions = rules.flat_map(|rule| rule.from.iter().flatten().chain(&rule.when));
-                conditions.any(|condition| condition.attribute == Attribute::RemoteIp)
+                self.context.has_replaced_scheme
+                    || conditions.any(|condition| condition.attribute == Attribute::RemoteIp)
             }),
             FieldScope::NodePort => matches!(destination, AddressOwner::Node(_)),
         }

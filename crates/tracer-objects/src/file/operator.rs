@@ -5,15 +5,15 @@
 use super::SourceObject;
 use serde_json::Value;
 
-/// The settings that are translated, or that decide no call. `*` stands for any key or item.
+/// The settings that are translated, or that decide no call. `*` stands for any item, and `|` separates keys.
 const KNOWN: [(&str, &str); 11] = [
     ("", "hub tag profile meshConfig"),
-    ("components.*.", "enabled"),
-    ("components.*.k8s.", SCHEDULING),
+    ("components.base|pilot|cni|ztunnel.", "enabled"),
+    ("components.pilot|cni|ztunnel.k8s.", SCHEDULING),
     ("components.pilot.k8s.", "env podAnnotations"),
-    ("components.*.*.", "name namespace enabled label"),
-    ("components.*.*.k8s.", SCHEDULING),
-    ("components.*.*.k8s.service.", "type ports"),
+    ("components.ingressGateways|egressGateways.*.", "name namespace enabled label"),
+    ("components.ingressGateways|egressGateways.*.k8s.", SCHEDULING),
+    ("components.ingressGateways|egressGateways.*.k8s.service.", "type ports"),
     ("values.", "telemetry"),
     (
         "values.global.",
@@ -35,7 +35,13 @@ const ISTIOD: &str = r#"{"apiVersion": "apps/v1", "kind": "Deployment", "spec": 
     "template": {"metadata": {"labels": {"app": "istiod", "istio": "pilot", "sidecar.istio.io/inject": "false"}},
     "spec": {"containers": [{"name": "discovery"}]}}}}"#;
 const GATEWAY: &str = r#"{"apiVersion": "apps/v1", "kind": "Deployment",
-    "spec": {"template": {"spec": {"containers": [{"name": "istio-proxy", "args": ["proxy", "router"]}]}}}}"#;
+    "spec": {"template": {"spec": {"containers": [{"name": "istio-proxy", "args": ["proxy", "router"],
+    "env": [{"name": "ISTIO_META_UNPRIVILEGED_POD", "value": "true"}]}]}}}}"#;
+/// The labels of every gateway's pods, and those that the pods have only in `istio-system`.
+const POD_LABELS: [&str; 2] = [
+    "app.kubernetes.io/part-of=istio istio.io/dataplane-mode=none istio.io/rev=default sidecar.istio.io/inject=false",
+    "chart=gateways heritage=Tiller release=istio",
+];
 /// The ports of an ingress gateway. An egress gateway has the second and third, and only `demo` has the last two.
 const PORTS: &str = r#"[{"name": "status-port", "port": 15021, "targetPort": 15021},
     {"name": "http2", "port": 80, "targetPort": 8080}, {"name": "https", "port": 443, "targetPort": 8443},
@@ -46,20 +52,26 @@ const PORTS: &str = r#"[{"name": "status-port", "port": 15021, "targetPort": 150
 pub(super) fn expand(object: &SourceObject, exists: &dyn Fn(&str, &str, &str) -> bool) -> Option<Vec<SourceObject>> {
     let spec = Some(&object.value["spec"]).filter(|_| is_pending(object) && object.kind() == "IstioOperator")?;
     let profile = spec["profile"].as_str().unwrap_or("default");
+    let components = &spec["components"];
+    let needed = &["base", "pilot", "cni", "ztunnel"][..if profile == "ambient" { 4 } else { 2 }];
+    let tag = Some(&spec["values"]["global"]["tag"]).filter(|tag| !tag.is_null()).unwrap_or(&spec["tag"]);
     let is_known = matches!(profile, "default" | "demo" | "minimal" | "ambient")
-        && spec["components"]["pilot"]["enabled"] != false
+        && needed
+            .iter()
+            .all(|name| components[name]["enabled"] != false && components[name]["k8s"]["replicaCount"] != 0)
+        && (tag.is_null() || tag.is_string())
         && has_only_known(spec, &mut Vec::new());
     // The operator would change the mesh that the input describes.
     if !is_known || exists("ConfigMap", HOME, "istio") || exists("Deployment", HOME, "istiod") {
         return None;
     }
-    let mut all = write_control_plane(spec, profile);
+    let mut all = write_control_plane(spec, profile, tag);
     for (side, is_default) in [("ingress", matches!(profile, "default" | "demo")), ("egress", profile == "demo")] {
         let usual = [Value::Null];
         let listed = spec["components"][format!("{side}Gateways")].as_array();
         let gateways = listed.map_or(&usual[..usize::from(is_default)], Vec::as_slice);
         for gateway in gateways.iter().filter(|gateway| gateway["enabled"] != false) {
-            all.extend(write_gateway(gateway, side, profile, &spec["tag"])?);
+            all.extend(write_gateway(gateway, side, profile, tag)?);
         }
     }
     let all = all.iter().map(|value| object.derive_object(value));
@@ -76,7 +88,10 @@ fn has_only_known<'v>(value: &'v Value, path: &mut Vec<&'v str>) -> bool {
     let is_listed = |(parents, keys): &(&str, &str)| {
         path.split_last().is_some_and(|(key, outer)| {
             parents.matches('.').count() == outer.len()
-                && parents.split('.').zip(outer).all(|(pattern, step)| pattern == "*" || pattern == *step)
+                && parents
+                    .split('.')
+                    .zip(outer)
+                    .all(|(pattern, step)| pattern == "*" || pattern.split('|').any(|key| key == *step))
                 && keys.split_whitespace().any(|known| known == *key)
         })
     };
@@ -95,13 +110,13 @@ fn has_only_known<'v>(value: &'v Value, path: &mut Vec<&'v str>) -> bool {
         })
 }
 
-fn write_control_plane(spec: &Value, profile: &str) -> Vec<Value> {
+fn write_control_plane(spec: &Value, profile: &str, tag: &Value) -> Vec<Value> {
     let (mut settings, mut istiod) = (spec["meshConfig"].clone(), write_object(ISTIOD, HOME, "istiod"));
     if profile == "ambient" {
         set_default(&mut settings, &["defaultConfig", "proxyMetadata", "ISTIO_META_ENABLE_HBONE"], "true".into());
     }
     let container = &mut istiod["spec"]["template"]["spec"]["containers"][0];
-    container["image"] = name_image("pilot", &spec["tag"]);
+    container["image"] = name_image("pilot", tag);
     container["env"] = spec["components"]["pilot"]["k8s"]["env"].clone();
     let [mut mesh, mut injector] = ["istio", "istio-sidecar-injector"].map(|name| write_object(CONFIG_MAP, HOME, name));
     mesh["data"]["mesh"] = if settings.is_null() { "{}".to_owned() } else { settings.to_string() }.into();
@@ -110,8 +125,9 @@ fn write_control_plane(spec: &Value, profile: &str) -> Vec<Value> {
     vec![mesh, injector, istiod]
 }
 
-/// Returns `None` if the labels are no map.
+/// Returns `None` if the labels are no map, or if only an autoscaler may start a pod.
 fn write_gateway(gateway: &Value, side: &str, profile: &str, tag: &Value) -> Option<[Value; 2]> {
+    (gateway["k8s"]["replicaCount"] != 0).then_some(())?;
     let usual = format!("istio-{side}gateway");
     let (name, namespace) = (gateway["name"].as_str().unwrap_or(&usual), gateway["namespace"].as_str().unwrap_or(HOME));
     let mut labels = Some(gateway["label"].clone()).filter(|labels| labels.is_null() || labels.is_object())?;
@@ -129,7 +145,15 @@ fn write_gateway(gateway: &Value, side: &str, profile: &str, tag: &Value) -> Opt
     service["spec"]["type"] = chosen["type"].as_str().unwrap_or(kind).into();
     service["spec"]["selector"] = labels.clone();
     deployment["spec"]["selector"]["matchLabels"] = labels.clone();
-    labels["sidecar.istio.io/inject"] = "false".into();
+    let fixed = POD_LABELS[..=usize::from(namespace == HOME)].iter().flat_map(|all| all.split(' '));
+    let own = [
+        ("app.kubernetes.io/name", &*usual),
+        ("operator.istio.io/component", if side == "egress" { "EgressGateways" } else { "IngressGateways" }),
+        ("service.istio.io/canonical-name", name),
+    ];
+    for (key, value) in fixed.filter_map(|label| label.split_once('=')).chain(own) {
+        labels[key] = value.into();
+    }
     let template = &mut deployment["spec"]["template"];
     template["metadata"]["labels"] = labels;
     template["spec"]["serviceAccountName"] = format!("{name}-service-account").into();

@@ -57,7 +57,7 @@ const PROGRAM_EXTENSIONS: [&str; 5] = ["go", "js", "py", "rb", "ts"];
 /// Returns whether a file is the source of a controller that writes Kubernetes objects.
 pub fn is_controller_source(name: &str, text: &str) -> bool {
     name.rsplit_once('.').is_some_and(|(_, end)| PROGRAM_EXTENSIONS.contains(&end))
-        && text.contains("apiVersion")
+        && ["apiVersion", "kind", "metadata", "namespace"].iter().all(|field| text.contains(field))
         && !text.contains("kubectl")
 }
 

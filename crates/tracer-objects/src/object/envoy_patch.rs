@@ -62,6 +62,7 @@ struct ValueContent {
     only_counts: bool,
     has_name: bool,
     has_stats_name: bool,
+    is_wasm: bool,
     changes_requests: bool,
     has_other_fields: bool,
 }
@@ -91,7 +92,7 @@ impl<'de> Deserialize<'de> for PatchValue {
         // No text is stored, so a long script must not count towards the size limit of the patches.
         from.deserialize_newtype_struct(tracer_text::UNGUARDED, visitor)?;
         Ok(match content.by_type {
-            Some(Self::LoginFilter) if content.has_stats_name => Self::PassiveFilter,
+            Some(Self::LoginFilter) if content.has_stats_name && content.is_wasm => Self::PassiveFilter,
             Some(Self::LoginFilter) => Self::LoginFilter,
             _ if content.changes_requests => Self::Unknown,
             _ if content.has_other_fields && !content.only_counts => Self::Unknown,
@@ -109,7 +110,7 @@ impl ValueContent {
         if url.ends_with(".TypedStruct") {
             return;
         }
-        self.only_counts = is_among(&COUNTERS);
+        (self.only_counts, self.is_wasm) = (is_among(&COUNTERS), url.ends_with(".Wasm"));
         self.by_type = Some(match self.by_type {
             None if is_among(&HTTP_ONLY) => PatchValue::PassiveHttpFilter,
             None if self.only_counts => PatchValue::PassiveFilter,

@@ -138,7 +138,8 @@ fn a_policy_of_an_unread_kind_is_a_gap_in_all_commands() {
 
 #[test]
 fn the_source_of_a_controller_wraps_no_object() {
-    let rule = r#"rule = {"apiVersion": "networking.istio.io/v1", "kind": "DestinationRule", "spec": {"host": host}}"#;
+    let rule = r#"rule = {"apiVersion": "networking.istio.io/v1", "kind": "DestinationRule",
+    "metadata": {"namespace": home}, "spec": {"host": host}}"#;
     for (name, more, status) in [("sync.py", "", 0), ("sync.py", "run('kubectl apply')", 1), ("sync.sh", "", 1)] {
         let source =
             config_map(&format!("def sync(host):\n  {rule}\n  {more}")).replace("{key:", &format!("{{{name}:"));

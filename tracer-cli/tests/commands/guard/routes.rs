@@ -120,7 +120,8 @@ fn names_a_rule_whose_requests_an_earlier_one_sends_elsewhere() {
         ("{uri: {prefix: /}, port: 81}", cart, "cart", false),
     ] {
         let answer = analyze(&rules(first, second, host));
-        let says = ["spec.http[1] gets no request, because spec.http[0] takes them first and sends them to web"];
+        let says =
+            ["of VirtualService shop/site gets no request, because an earlier one takes them and sends them to web"];
         if is_shadowed { answer.expect(0, &says, &[]) } else { answer.expect(0, &[], &["gets no request"]) }
     }
 }
@@ -169,7 +170,7 @@ fn a_shared_address_is_sure_if_all_its_readers_are_denied() {
 #[test]
 fn the_source_of_a_controller_names_no_call() {
     let spec = "volumes: [{name: a, configMap: {name: hooks}}], containers: [{name: a, volumeMounts: [{name: a, mountPath: /a}]}]";
-    for (start, status) in [("apiVersion = 1", 0), ("version = 1", 1)] {
+    for (start, status) in [("apiVersion, kind, metadata, namespace = read()", 0), ("apiVersion = 1", 1)] {
         let text = format!("{start}\nurl = http://web.shop.svc.cluster.local:81\n");
         let hooks = format!(
             "---\n{{apiVersion: v1, kind: ConfigMap, metadata: {{name: hooks, namespace: shop}}, data: {{sync.py: {text:?}}}}}\n"

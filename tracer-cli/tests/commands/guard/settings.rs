@@ -120,12 +120,13 @@ fn knows_the_values_that_the_profiles_give_to_the_injector() {
 }
 
 #[test]
-fn trusted_proxies_matter_only_to_a_policy_on_the_clients_address() {
+fn trusted_proxies_matter_only_if_a_forwarded_header_can_decide() {
     let mesh =
         istio("1.31.0", "defaultConfig: {gatewayTopology: {numTrustedProxies: 2}}") + &apps(SIDECARS) + &edge("store");
     let target = "targetRefs: [{kind: Gateway, group: gateway.networking.k8s.io, name: edge}]";
     let spec = format!("{target}, action: DENY, rules: [{{from: [{{source: {{remoteIpBlocks: [192.0.2.0/24]}}}}]}}]");
     explain(&[&mesh], TO_EDGE).expect(0, &[], &["numTrustedProxies"]);
+    explain(&[&mesh], &format!("{TO_EDGE} -H X-Forwarded-Proto:https")).expect(1, &["numTrustedProxies"], &[]);
     explain(&[&mesh, &object(SECURITY, "AuthorizationPolicy", "store/closed", &spec)], TO_EDGE).expect(
         1,
         &["numTrustedProxies"],
@@ -165,8 +166,11 @@ fn a_manifest_keeps_the_status_of_a_backend_policy_until_its_authority_changes()
     let status = "status: {ancestors: [{conditions: [{type: ResolvedRefs, status: 'False', reason: InvalidCACertificateRef}]}]}\n";
     let site = apps("").replace("name: http,", "name: https, targetPort: 443,") + &edge("store");
     let mesh = istio("1.31.0", "") + &site + &policy + status;
-    for (name, is_broken) in [("name: ca", true), ("name: other", false)] {
-        let app = site.clone() + &policy.replace("name: ca", name);
+    let authority =
+        "---\n{apiVersion: v1, kind: ConfigMap, metadata: {name: ca, namespace: store}, data: {ca.crt: a}}\n";
+    for (name, more, is_broken) in [("name: ca", "", true), ("name: other", "", false), ("name: ca", authority, false)]
+    {
+        let app = site.clone() + &policy.replace("name: ca", name) + more;
         let answer =
             run(&[("mesh.yaml", &mesh), ("app.yaml", &app)], &["analyze", "--facts", "mesh.yaml", "-f", "app.yaml"]);
         assert_eq!(answer.stdout.contains("authority-missing"), is_broken, "{answer:?}");

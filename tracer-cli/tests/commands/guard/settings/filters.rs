@@ -50,6 +50,7 @@ fn only_a_filter_that_can_change_the_outcome_is_a_gap() {
         ("HTTP_FILTER INSERT_FIRST", &typed("'@type': a/v3.Compressor", "compressor_library: {name: gzip}"), false),
         ("HTTP_FILTER INSERT_FIRST", &typed("'@type': a/v3.Compressor", "request_direction_config: {}"), true),
         ("HTTP_FILTER INSERT_FIRST", "name: istio.stats, typed_config: {'@type': a/v3.Wasm, config: {}}", false),
+        ("HTTP_FILTER INSERT_FIRST", "name: istio.stats, typed_config: {'@type': a/v3.Lua}", true),
         ("HTTP_FILTER INSERT_FIRST", &typed("'@type': a/v3.Wasm", "config: {}"), true),
         ("HTTP_FILTER INSERT_FIRST", &typed("'@type': a/v3.LocalRateLimit", "stat_prefix: a"), true),
         ("HTTP_FILTER INSERT_FIRST", &typed("'@type': a/v3.Lua", "inline_code: a"), true),

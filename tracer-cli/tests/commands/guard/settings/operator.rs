@@ -36,10 +36,30 @@ fn its_gateways_serve_the_routes() {
         (inner, "inner", 80, 0),
         (inner, "ingressgateway", 80, 1),
         ("tag: 1.16.1", "ingressgateway", 80, 1),
+        ("values: {global: {tag: 1.16.1}}", "ingressgateway", 80, 1),
+        (
+            "components: {ingressGateways: [{k8s: {service: {ports: [{name: http, port: 80}]}}}]}",
+            "ingressgateway",
+            80,
+            1,
+        ),
     ] {
         let facts = [&*operator(spec), &site(label, port)];
         explain(&facts, &format!("--to http://shop.example.com:{port}/")).expect(status, &[], &["IstioOperator"]);
         analyze(&facts).expect(status, &[], &["IstioOperator"]);
+    }
+}
+
+#[test]
+fn policies_select_its_gateways_by_the_labels_of_the_chart() {
+    for (name, status) in [("istio-ingressgateway", 1), ("istio-egressgateway", 0)] {
+        let spec = format!("selector: {{matchLabels: {{app.kubernetes.io/name: {name}}}}}");
+        let policy = object(SECURITY, "AuthorizationPolicy", "istio-system/closed", &spec);
+        explain(&[&operator(""), &site("ingressgateway", 80), &policy], "--to http://shop.example.com/").expect(
+            status,
+            &[],
+            &[],
+        );
     }
 }
 
@@ -56,6 +76,9 @@ fn its_settings_decide_calls() {
         &["breaks"],
         &[],
     );
+    let [old, new] = ["profile: ambient", "profile: minimal"].map(|spec| operator(spec) + &apps(BY_WAYPOINT));
+    let answer = run(&[("old.yaml", &old), ("new.yaml", &new)], &["impact", "--base", "old.yaml", "-f", "new.yaml"]);
+    answer.expect(1, &["the change of the profile ambient"], &[]);
 }
 
 #[test]
@@ -63,6 +86,10 @@ fn any_other_setting_leaves_it_a_gap() {
     for spec in [
         "profile: remote",
         "revision: blue",
+        "tag: 1.16",
+        "profile: ambient, components: {ztunnel: {enabled: false}}",
+        "components: {ingresGateways: [{name: a}]}",
+        "components: {ingressGateways: [{name: a, k8s: {replicaCount: 0}}]}",
         "components: {pilot: {enabled: false}}",
         "components: {ingressGateways: [{name: a, k8s: {overlays: [{kind: Service}]}}]}",
         "components: {ingressGateways: [{name: a, label: 1}]}",

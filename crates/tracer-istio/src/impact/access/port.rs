@@ -1,0 +1,194 @@
+//! Compares what two servers admit at one port each. This differs without any change of a policy if calls reach another
+//! port or workload, or if they lose their identity.
+
+use super::cover::covers_connections;
+use super::{
+    AccessLoss, ProxyPolicies, compare_proxy, decide_alone, find_own_policies, find_waypoint_policies, list_workloads,
+};
+use crate::impact::CallPrediction;
+use crate::impact::reach::STATUS_PORTS;
+use crate::mesh::facts::{
+    Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Enrolment, Kind, MtlsMode,
+    NetworkPort, NetworkRule, ObjectKey, Pod, PolicyDirection, PortSelection, Transport,
+};
+use crate::mesh::index::Index;
+use crate::mesh::peer_authentication::pod_mtls_mode;
+use crate::mesh::proxy_scope::ProxyScope;
+use crate::net::{HBONE_PORT, Ktime};
+use rustc_hash::FxHashMap as HashMap;
+use std::mem::discriminant;
+
+/// The largest number of former servers with which a new one is compared.
+const MAX_FORMER: usize = 8;
+
+/// A pod and its own port.
+type PortServer<'i> = (&'i Pod, u16);
+
+/// The end of some calls, with what is known about all of them.
+#[derive(Clone, Copy)]
+struct CallEnd<'i> {
+    scope: ProxyScope<'i>,
+    port: Option<u16>,
+    lacks_identity: bool,
+    lacks_tokens: bool,
+}
+
+/// Two states of the facts.
+pub struct ServerComparison<'i> {
+    indexes: [&'i Index; 2],
+    workloads: [HashMap<ObjectKey, &'i Pod>; 2],
+    as_of: Ktime,
+}
+
+impl<'i> ServerComparison<'i> {
+    pub fn new(indexes: [&'i Index; 2], as_of: Ktime) -> Self {
+        Self { indexes, workloads: indexes.map(list_workloads), as_of }
+    }
+
+    /// Returns what `new` admits less than the former server that is most like it.
+    pub fn compare_ports(&self, former: &[PortServer<'i>], (pod, port): PortServer<'i>) -> Option<AccessLoss> {
+        let former = former.iter().map(|(pod, port)| self.find_end(0, pod, Some(*port)));
+        find_least_loss(former.map(Some), self.find_end(1, pod, Some(port)))
+    }
+
+    /// Returns the worst loss at the workloads that a call reaches anew, or at all of them if it loses mutual TLS.
+    pub fn compare_ways(&self, ways: [&CallPrediction; 2], is_decrypted: bool) -> Option<AccessLoss> {
+        let [old, new] = ways.map(CallPrediction::workloads);
+        let find = |side: usize, key| Some(self.find_end(side, self.workloads[side].get(key)?, None));
+        let losses = new.iter().filter(|key| is_decrypted || !old.contains(key)).filter_map(|key| {
+            let former = old.iter().filter(|own| *own == key || !old.contains(key)).map(|key| find(0, key));
+            let end = CallEnd { lacks_identity: is_decrypted, ..find(1, key)? };
+            find_least_loss(former.chain(old.is_empty().then_some(None)), end)
+        });
+        losses.min_by_key(|loss| !loss.is_total)
+    }
+
+    fn find_end(&self, side: usize, pod: &'i Pod, port: Option<u16>) -> CallEnd<'i> {
+        let index = self.indexes[side];
+        let mode = port.and_then(|port| pod_mtls_mode(index, pod, port));
+        let lacks_identity = !matches!(*pod.enrolment, Enrolment::Ambient(_))
+            && mode.is_some_and(|found| found.mode == MtlsMode::Disable);
+        CallEnd { scope: ProxyScope::new(index, pod, self.as_of), port, lacks_identity, lacks_tokens: false }
+    }
+}
+
+/// `None` among `former` stands for a server without policies.
+fn find_least_loss<'i>(former: impl Iterator<Item = Option<CallEnd<'i>>>, new: CallEnd<'i>) -> Option<AccessLoss> {
+    let losses: Option<Vec<_>> = former.take(MAX_FORMER).map(|old| compare_ends(old, new)).collect();
+    losses?.into_iter().min_by_key(|loss| loss.is_total)
+}
+
+fn compare_ends<'i>(old: Option<CallEnd<'i>>, mut new: CallEnd<'i>) -> Option<AccessLoss> {
+    let (index, pod) = (old.unwrap_or(new).scope.index, new.scope.proxy);
+    let own = [old, Some(new)].map(|end| end.map(CallEnd::find_policies).unwrap_or_default());
+    // Without a former check of tokens, other manifests may have one.
+    let [checked, checks] = own.each_ref().map(|(_, tokens)| tokens.iter().any(|policy| !policy.rules.is_empty()));
+    new.lacks_tokens = checked && !checks && !new.scope.index.has_extensions();
+    let narrowed: [Vec<_>; 2] = [(old.unwrap_or(new), &own[0]), (new, &own[1])]
+        .map(|(end, (policies, _))| policies.iter().map(|policy| end.narrow_policy(policy)).collect());
+    let of_proxy = compare_proxy(index, &[0, 1].map(|side| (narrowed[side].iter().collect(), own[side].1.clone())));
+    let in_front = [old, Some(new)].map(|end| end.map(|end| find_waypoint_policies(end.scope)).unwrap_or_default());
+    let of_waypoint = compare_proxy(index, &in_front).map(|(_, policies)| (false, policies));
+    let found = [of_proxy, of_waypoint, compare_connections(old, new)].into_iter().flatten();
+    let (is_total, policies) = found.min_by_key(|(is_total, _)| !is_total)?;
+    let workload = ObjectKey { name: pod.workload.name.clone(), ..pod.key.clone() };
+    Some(AccessLoss { workload, direction: PolicyDirection::Ingress, is_total, policies })
+}
+
+fn compare_connections<'i>(old: Option<CallEnd<'i>>, new: CallEnd<'i>) -> Option<super::Narrowing> {
+    let (admits, ProxyScope { index, proxy, .. }) = (new.list_network_rules()?, new.scope);
+    let admitted = old.and_then(CallEnd::list_network_rules).unwrap_or_else(|| vec![NetworkRule::default()]);
+    let wide: Vec<_> = admits.iter().collect();
+    admitted.iter().find(|rule| !covers_connections(&wide, rule))?;
+    let policies = index.selecting_policies(proxy, PolicyDirection::Ingress);
+    // A client outside the mesh needs no tunnel.
+    let is_same_wire =
+        old.is_none_or(|old| discriminant(&*old.scope.proxy.enrolment) == discriminant(&*proxy.enrolment));
+    let is_total = admits.is_empty() && is_same_wire && decide_alone(index, &policies);
+    Some((is_total, policies.iter().map(|policy| (Kind::NetworkPolicy, policy.key.clone())).collect()))
+}
+
+impl<'i> CallEnd<'i> {
+    fn is_ambient(self) -> bool {
+        matches!(*self.scope.proxy.enrolment, Enrolment::Ambient(_))
+    }
+
+    fn find_policies(self) -> ProxyPolicies<'i> {
+        let is_excluded = |port| {
+            STATUS_PORTS.contains(&port)
+                || matches!(&*self.scope.proxy.enrolment, Enrolment::Sidecar(proxy)
+                    if proxy.capture.exclude_inbound_ports.contains(&port))
+        };
+        if self.port.is_some_and(is_excluded) { ProxyPolicies::default() } else { find_own_policies(self.scope) }
+    }
+
+    /// Returns whether all calls meet a condition, or none does. `None` means that it depends on the call.
+    fn decide(self, condition: &AttributeMatch, action: &AuthorizationAction) -> Option<bool> {
+        let AttributeMatch { attribute, values, not_values } = condition;
+        let is_absent = match attribute {
+            // ztunnel fails safe.
+            _ if self.is_ambient() && attribute.is_http_only() => return Some(*action != AuthorizationAction::Allow),
+            Attribute::DestinationPort => {
+                let port = self.port?;
+                let [is_in, is_out] = [values, not_values].map(|all| all.iter().any(|value| value.parse() == Ok(port)));
+                return Some((is_in || values.is_empty()) && !is_out);
+            }
+            Attribute::SourcePrincipal
+            | Attribute::SourceNamespace
+            | Attribute::SourceServiceAccount
+            | Attribute::SourceTrustDomain => self.lacks_identity,
+            Attribute::RequestPrincipal
+            | Attribute::RequestAudiences
+            | Attribute::RequestPresenter
+            | Attribute::RequestClaim(_) => self.lacks_tokens,
+            _ => false,
+        };
+        is_absent.then_some(values.is_empty())
+    }
+
+    /// Returns a policy without the conditions that all calls meet, and without the rules that none can match.
+    fn narrow_policy(self, policy: &AuthorizationPolicy) -> AuthorizationPolicy {
+        let narrow_all = |all: &Vec<AttributeMatch>| {
+            let mut open = Vec::new();
+            for condition in all {
+                match self.decide(condition, &policy.action) {
+                    Some(is_met) => is_met.then_some(())?,
+                    None => open.push(condition.clone()),
+                }
+            }
+            Some(open)
+        };
+        let narrow_any = |any: &[Vec<AttributeMatch>]| {
+            let open: Vec<_> = any.iter().filter_map(narrow_all).collect();
+            let is_met = any.is_empty() || open.iter().any(Vec::is_empty);
+            if is_met { Some(Vec::new()) } else { Some(open).filter(|open| !open.is_empty()) }
+        };
+        let mut narrowed = policy.clone();
+        narrowed.rules.clear();
+        narrowed.rules.extend(policy.rules.iter().filter_map(|AuthorizationRule { from, to, when }| {
+            Some(AuthorizationRule { from: narrow_any(from)?, to: narrow_any(to)?, when: narrow_all(when)? })
+        }));
+        narrowed
+    }
+
+    /// Returns the rules of NetworkPolicies for the port, or `None` if the pod is not isolated.
+    fn list_network_rules(self) -> Option<Vec<NetworkRule>> {
+        let ProxyScope { index, proxy, .. } = self.scope;
+        let policies = index.selecting_policies(proxy, PolicyDirection::Ingress);
+        let on_wire = if self.is_ambient() { Some(HBONE_PORT) } else { self.port };
+        let has_port = |entry: &NetworkPort, port: u16| match &entry.ports {
+            _ if entry.transport != Transport::Tcp => false,
+            PortSelection::All => true,
+            PortSelection::Range(first, last) => (*first..=*last).contains(&port),
+            PortSelection::Named(name) => {
+                proxy.template.named_ports.iter().any(|named| (&named.name, named.number) == (name, port))
+            }
+        };
+        let rules = policies.iter().flat_map(|policy| &policy.ingress).flatten().filter_map(|rule| {
+            let Some(port) = on_wire else { return Some(rule.clone()) };
+            (rule.ports.is_empty() || rule.ports.iter().any(|entry| has_port(entry, port)))
+                .then(|| NetworkRule { peers: rule.peers.clone(), ports: Vec::new() })
+        });
+        (!policies.is_empty() && !proxy.host_network).then(|| rules.collect())
+    }
+}
