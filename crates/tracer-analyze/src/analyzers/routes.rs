@@ -244,14 +244,18 @@ fn find_egress_calls(chart: &Chart<'_>, index: &Index, at: usize) -> Vec<Implied
 
 fn report_shadowed_rules(chart: &Chart<'_>, index: &Index, objects: &RoutingObjects, report: &mut AnalysisReport) {
     let keys = objects.0.keys().filter(|(kind, _)| *kind == Kind::VirtualService);
+    let mut counts = HashMap::new();
     for ShadowedRule { rule, path, host } in keys.flat_map(|(_, key)| find_shadowed_rules(index, key)) {
         let Some(place) = objects.find_field(&rule) else { continue };
         let effect = host.map_or_else(|| "answers them itself".to_owned(), |host| format!("sends them to {host}"));
         // Without positions, the finding stays the same if a change adds a rule.
         let (key, path) = (&rule.key, path.map(|path| format!(" for {path}")).unwrap_or_default());
-        let message = format!(
-            "A rule{path} of VirtualService {key} gets no request, because an earlier one takes them and {effect}."
-        );
+        let about =
+            format!("{path} of VirtualService {key} gets no request, because an earlier one takes them and {effect}");
+        let count: &mut usize = counts.entry(about.clone()).or_default();
+        *count += 1;
+        let message =
+            if *count == 1 { format!("A rule{about}.") } else { format!("Another rule{about} ({count} in all).") };
         let remedy = "Put the narrower rule first, or delete the unused one.";
         report.add(new_finding(Severity::Hint, FindingCheck::Route, chart.describe(&place), message, remedy));
     }

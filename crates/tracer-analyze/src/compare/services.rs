@@ -139,7 +139,7 @@ impl<'j> ServiceJudge<'j> {
         let has_former = new.keys().any(|workload| old.contains_key(workload));
         let closed = new.iter().filter_map(|(workload, server)| {
             let same = old.get(workload).map(std::slice::from_ref);
-            let loss = self.servers.compare_ports(same.unwrap_or(&former), *server)?;
+            let loss = self.servers.compare_ports(&service.hostname, same.unwrap_or(&former), *server)?;
             // A scraper may use the merged metrics, and routes may keep all calls from a further workload.
             let is_sure = loss.is_total && !is_metrics_port(&port.name) && (same.is_some() || !has_former);
             let why = describe_loss(&loss, &format!(" to its port {}", server.1));

@@ -4,25 +4,33 @@ use super::changes::{ObjectDifference, only_gains_items};
 use crate::chart::{describe_object, items, text};
 use crate::subject::name_object;
 use serde_json::Value;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use tracer_api::Gap;
 use tracer_istio::gap::GapKind;
 use tracer_istio::impact::ObjectAction;
 use tracer_objects::SourceObject;
 
-/// Each kind with the pointer of a parent or list of parents, and their fields. The first field identifies a parent.
-const UNVERIFIED: [(&str, &str, &[&str]); 2] = [
+/// Each kind with the pointer of a parent or list of parents, the field with their subjects, and the compared fields.
+const UNVERIFIED: [(&str, [&str; 2], &[&str]); 2] = [
     (
         "RequestAuthentication",
-        "/spec/jwtRules",
-        &["issuer", "jwksUri", "forwardOriginalToken", "outputClaimToHeaders", "outputPayloadToHeader"],
+        ["/spec/jwtRules", "issuer"],
+        &["jwksUri", "forwardOriginalToken", "outputClaimToHeaders", "outputPayloadToHeader"],
     ),
-    ("BackendTLSPolicy", "/spec", &["targetRefs", "validation"]),
+    ("BackendTLSPolicy", ["/spec", "targetRefs"], &["validation"]),
 ];
 
-fn list_parents<'o>(object: &'o SourceObject, pointer: &str) -> impl Iterator<Item = &'o Value> {
+/// Returns the parents by each of their subjects, which has the namespace.
+fn list_parents<'o>(object: Option<&'o SourceObject>, [pointer, field]: [&str; 2]) -> BTreeMap<String, Vec<&'o Value>> {
+    let (mut all, Some(object)) = (BTreeMap::<_, Vec<_>>::new(), object) else { return BTreeMap::new() };
     let found = object.value.pointer(pointer).into_iter();
-    found.flat_map(|parent| items(parent).chain([parent])).filter(|parent| parent.is_object())
+    for parent in found.flat_map(|parent| items(parent).chain([parent])).filter(|parent| parent.is_object()) {
+        let subjects = &parent[field];
+        for subject in items(subjects).chain([subjects]).filter(|subject| !subject.is_array()) {
+            all.entry(format!("{} {subject}", object.namespace())).or_default().push(parent);
+        }
+    }
+    all
 }
 
 impl<'o> ObjectDifference<'o> {
@@ -34,25 +42,22 @@ impl<'o> ObjectDifference<'o> {
 pub(super) fn find_gaps(changes: &[ObjectDifference<'_>]) -> Vec<Gap> {
     let mut found: Vec<_> =
         changes.iter().filter_map(|change| find_lost_exposure(change).or_else(|| find_lost_ambient(change))).collect();
-    for (kind, pointer, fields) in UNVERIFIED {
-        let own = || changes.iter().filter(|change| change.object.kind() == kind);
-        let identify = |object: &SourceObject, parent: &Value| format!("{} {}", object.namespace(), parent[fields[0]]);
-        let mut kept: HashMap<String, Vec<(&SourceObject, &Value)>> = HashMap::new();
-        for object in own().filter_map(|change| change.list_versions()[1]) {
-            for parent in list_parents(object, pointer) {
-                kept.entry(identify(object, parent)).or_default().push((object, parent));
-            }
+    for (kind, place, fields) in UNVERIFIED {
+        let own = changes.iter().filter(|change| change.object.kind() == kind);
+        let own: Vec<_> =
+            own.map(|own| (own.object, own.list_versions().map(|one| list_parents(one, place)))).collect();
+        let mut gained = HashMap::new();
+        for (object, [old, new]) in &own {
+            let added = new.iter().filter(|(subject, _)| !old.contains_key(*subject));
+            gained.extend(added.map(|(subject, parents)| (subject, (*object, parents))));
         }
-        for change in own() {
-            let [Some(old), new] = change.list_versions() else { continue };
-            found.extend(list_parents(old, pointer).find_map(|parent| {
-                let Some(all) = kept.get(&identify(old, parent)) else { return Some((new?, fields[0])) };
-                // An object that stays is compared with itself.
-                let same = all.iter().filter(|(object, _)| object.name() == old.name()).count();
-                let successors = all.iter().filter(|(object, _)| same == 0 || object.name() == old.name());
-                let lost: Option<Vec<_>> =
-                    successors.map(|(object, new)| Some((*object, find_lost_field(fields, parent, new)?))).collect();
-                lost?.first().copied()
+        for (object, [old, new]) in &own {
+            let has_gained = new.keys().any(|subject| !old.contains_key(subject));
+            found.extend(old.iter().find_map(|(subject, parents)| {
+                let successor = new.get(subject).map(|kept| (*object, kept)).or(gained.get(subject).copied());
+                let Some((successor, kept)) = successor else { return has_gained.then_some((*object, place[1])) };
+                let find_lost = |parent| kept.iter().map(|new| find_lost_field(fields, parent, new)).min()?;
+                Some((successor, parents.iter().copied().find_map(find_lost)?))
             }));
         }
     }
@@ -99,7 +104,7 @@ fn find_first_tls<'o>(changes: &[ObjectDifference<'o>]) -> Vec<(&'o SourceObject
     let former = policies().filter_map(|change| change.list_versions()[0]).flat_map(list_targets);
     let known: HashSet<_> =
         created.map(|change| (change.object.namespace(), change.object.name())).chain(former).collect();
-    let new = policies().filter(|change| change.action == ObjectAction::Created).map(|change| change.object);
+    let new = policies().filter_map(|change| change.list_versions()[1]);
     new.filter(|policy| list_targets(policy).any(|target| !known.contains(&target)))
         .map(|own| (own, "targetRefs"))
         .collect()

@@ -69,7 +69,10 @@ pub(super) fn judge<'c>(
                 && connections.any(|connection| connection.check(index).has_closed_tunnel(index))
         };
         let is_intended = is_intended(call, &verdict) && !lacks_tunnel();
-        if matches!(verdict.class, Class::Rejected | Class::Undetermined) && !is_intended {
+        // The shares of a split between Services have different reasons.
+        let is_routed = !verdict.candidates.is_empty()
+            && verdict.candidates.iter().all(|candidate| candidate.reason.class() == Class::MeshRouted);
+        if matches!(verdict.class, Class::Rejected | Class::Undetermined) && !is_intended && !is_routed {
             let decision = steps.last().map(|step| format!("{}: {} [{}]", step.at.code(), step.decision, step.because));
             failed.push(FailedWay { way, verdict, decision: decision.unwrap_or_default() });
         }

@@ -24,14 +24,14 @@ pub(super) struct WordReader<'t> {
     pub(super) container: usize,
     pub(super) origin: SettingOrigin,
     key: Rc<SettingKey>,
-    /// The normalized keys of the open sections.
+    /// The keys of the open sections, in the form of `SettingKey::words`.
     prefix: String,
     /// The number of each open section, and the length of `prefix` before it.
     open: Vec<(usize, usize)>,
     sections: usize,
     /// The sections with `enabled: false`.
     switched_off: HashSet<usize>,
-    /// Whether each key that ends in `enabled` is always `false`, by its path without that end.
+    /// Whether each key that ends in `enabled` is always `false`, by its words without that end.
     switches: HashMap<String, bool>,
 }
 
@@ -60,7 +60,8 @@ impl<'t> WordReader<'t> {
 
     /// Closes all sections, and continues in this one.
     pub(super) fn enter(&mut self, section: usize, heading: &str) {
-        (self.open, self.prefix) = (vec![(section, 0)], normalize_key(&tracer_text::phrase(heading)));
+        (self.open, self.prefix) = (vec![(section, 0)], String::new());
+        self.extend_prefix(&tracer_text::phrase(heading));
         self.key = Rc::default();
     }
 
@@ -77,15 +78,16 @@ impl<'t> WordReader<'t> {
     }
 
     fn extend_prefix(&mut self, key: &str) {
-        if self.prefix.len() + key.len() <= MAX_PATH {
-            self.prefix.push_str(&normalize_key(key));
+        if !key.is_empty() && self.prefix.len() + key.len() <= MAX_PATH {
+            self.prefix.extend([&*join_words(key), "-"]);
         }
     }
 
     pub(super) fn set_key(&mut self, word: &str) {
         let written = tracer_text::phrase(word.trim_end_matches(':')).into_owned();
-        let name = written.trim_start_matches('-').to_ascii_lowercase().replace(['_', '.'], "-");
-        self.key = Rc::new(SettingKey { path: self.prefix.clone() + &normalize_key(&written), name, written });
+        let name = join_words(&written);
+        let words = self.prefix.clone() + &name;
+        self.key = Rc::new(SettingKey { path: normalize_key(&words), name, written, words });
     }
 
     /// Reads a line without variables. With `has_braces`, `{` opens a section that the word before it names.
@@ -113,7 +115,7 @@ impl<'t> WordReader<'t> {
     /// `part` is the word with the separator behind it.
     fn read_word(&mut self, word: &str, part: &str, place: &Place) {
         let (is_key, is_listed) = (word.ends_with(':') || part.ends_with('='), part.ends_with(','));
-        let feature = self.key.path.strip_suffix("enabled").filter(|feature| !feature.is_empty());
+        let feature = self.key.words.strip_suffix("-enabled");
         if let Some((feature, is_on)) = feature.zip(word.parse::<bool>().ok()) {
             *self.switches.entry(feature.to_owned()).or_insert(true) &= !is_on;
             let section = self.open.last().filter(|_| !is_on && self.key.name == "enabled");
@@ -143,7 +145,12 @@ impl<'t> WordReader<'t> {
         sent: (Option<Address>, Option<ProxiedRequest>),
         place: &Place,
     ) {
-        let key = SettingKey { written: key.to_owned(), name: key.replace('_', "-"), path: normalize_key(key) };
+        let key = SettingKey {
+            written: key.to_owned(),
+            name: key.replace('_', "-"),
+            path: normalize_key(key),
+            words: String::new(),
+        };
         self.add(Rc::new(key), word, sent, place);
     }
 
@@ -185,20 +192,22 @@ impl<'t> WordReader<'t> {
             [Some(&setting.place), None].into_iter().find_map(|line| *ports.get(&(*section, line, stem))?)
         };
         let found: Vec<Option<u16>> = self.values.iter().map(find_port).collect();
-        let is_below_switch = |path: &str| {
-            !self.switches.is_empty()
-                && (1..path.len()).any(|end| path.get(..end).and_then(|start| self.switches.get(start)) == Some(&true))
-        };
+        let is_below_switch =
+            |words: &str| words.match_indices('-').any(|(end, _)| self.switches.get(&words[..end]) == Some(&true));
         self.values
             .into_iter()
             .zip(found)
             .map(|((setting, section), port)| Setting {
                 port,
-                is_switched_off: self.switched_off.contains(&section) || is_below_switch(&setting.key.path),
+                is_switched_off: self.switched_off.contains(&section) || is_below_switch(&setting.key.words),
                 ..setting
             })
             .collect()
     }
+}
+
+fn join_words(key: &str) -> String {
+    key.trim_start_matches('-').to_ascii_lowercase().replace(['_', '.'], "-")
 }
 
 /// Replaces each range of a shell or of MinIO, such as `{0..3}`, by its first number.

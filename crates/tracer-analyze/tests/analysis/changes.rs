@@ -269,6 +269,9 @@ fn what_no_call_can_try_is_a_gap() {
     let (base, open) = (edit(PLATFORM, policy), "Service shop/web { => Service shop/web {type: LoadBalancer, ");
     assert!(is_gap(PLATFORM, policy) && is_gap(&base, "shop/tls => shop/new; a.example => b.example"));
     assert!(!is_gap(&base, "shop/tls => shop/new") && !is_gap(PLATFORM, open));
+    let both = edit(&base, "name: web}] => name: web}, {group: '', kind: Service, name: stock}]");
+    let [web, stock] = ["web", "stock"].map(|name| format!("{{group: '', kind: Service, name: {name}}}"));
+    assert!(!is_gap(&both, &format!("{web}, {stock} => {stock}, {web}")));
     assert!(is_gap(&edit(PLATFORM, open), "LoadBalancer => ClusterIP"));
 }
 
@@ -286,7 +289,8 @@ PeerAuthentication shop/open {mtls: {mode: PERMISSIVE}}
 fn the_policies_count_at_the_port_and_workload_that_calls_reach() {
     let policy = |name: &str, spec: &str| format!("+AuthorizationPolicy shop/{name} {{{spec}}}");
     let of_api = |spec: &str| policy("api", &format!("selector: {{matchLabels: {{app: api}}}}, {spec}"));
-    let (front, moved) = ("rules: [{from: [{source: {namespaces: [front]}}]}]", "containerPort: 8080 => containerPort: 8081");
+    let (front, moved) =
+        ("rules: [{from: [{source: {namespaces: [front]}}]}]", "containerPort: 8080 => containerPort: 8081");
     let ports = |action, ports| of_api(&format!("action: {action}, rules: [{{to: [{{operation: {{{ports}}}}}]}}]"));
     let two = "rules: [{from: [{source: {namespaces: [a]}}], to: [{operation: {ports: ['8080']}}]}, {from: [{source: {namespaces: [b]}}]}]";
     let (all, only_api) = (policy("all", front), format!("{}; {}", policy("none", ""), of_api(front)));
@@ -310,6 +314,13 @@ fn the_policies_count_at_the_port_and_workload_that_calls_reach() {
         (&only_api, split, "problems"),
         (&policy("other", &format!("selector: {{matchLabels: {{app: other}}}}, {front}")), split, "incomplete"),
         (&all, split, "clear"),
+        (&policy("all", "rules: [{to: [{operation: {ports: ['8080']}}]}]"), split, "problems"),
+        (&policy("all", "rules: [{to: [{operation: {ports: ['8080', '7070']}}]}]"), split, "clear"),
+        (
+            &"+NetworkPolicy shop/all {podSelector: {}, ingress: [{ports: [{port: 8080}]}]}".to_owned(),
+            split,
+            "problems",
+        ),
         (&all, plain, "problems"),
         (&ports("ALLOW", "ports: ['8080']"), plain, "clear"),
         (&strangers, "PERMISSIVE => DISABLE", "problems"),
@@ -398,6 +409,7 @@ fn an_address_of_a_feature_that_is_off_is_a_hint() {
         ("a.yaml", "{board: {enabled: false, url: 'http://web:80'}}", Severity::Hint),
         ("a.yaml", "{board: {enabled: false, url: 'http://web:81'}}", Severity::Hint),
         ("a.yaml", "{board: {enabled: false, client: {url: 'http://web:80'}}}", Severity::Hint),
+        ("a.properties", "log.enabled=false\nlogin.url=http://web:80", Severity::Error),
         ("a.properties", "board.enabled=false\nboard.url=http://web:80", Severity::Hint),
     ] {
         let mut web = workload("web", 1, "image: web");

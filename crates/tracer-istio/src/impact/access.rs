@@ -14,7 +14,7 @@ use crate::mesh::gateway::find_gateway_policies;
 use crate::mesh::index::Index;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::waypoint::{find_pod_waypoint, find_service_waypoint};
-use crate::net::Ktime;
+use crate::net::{Ktime, Name};
 use cover::{NamedClient, can_be_same, covers_access, covers_connections, list_clients};
 use rustc_hash::{FxHashMap as HashMap, FxHashSet as HashSet};
 use std::ops::Deref;
@@ -54,7 +54,8 @@ pub fn find_access_losses(before: &Index, after: &Index, as_of: Ktime) -> Vec<Ac
             (PolicyDirection::Ingress, compare_proxy(before, &scopes.map(find_own_policies))),
             (
                 PolicyDirection::Ingress,
-                compare_proxy(before, &scopes.map(find_waypoint_policies)).map(|(_, all)| (false, all)),
+                compare_proxy(before, &scopes.map(|scope| find_waypoint_policies(scope, None)))
+                    .map(|(_, all)| (false, all)),
             ),
             (PolicyDirection::Ingress, compare_network(scopes, PolicyDirection::Ingress)),
             (PolicyDirection::Egress, compare_network(scopes, PolicyDirection::Egress)),
@@ -103,9 +104,12 @@ fn find_own_policies(scope: ProxyScope<'_>) -> ProxyPolicies<'_> {
     if has_none { ProxyPolicies::default() } else { find_gateway_policies(&scope) }
 }
 
-/// Returns the policies for the waypoints in front of a pod and its Services.
-fn find_waypoint_policies(ProxyScope { index, proxy, mesh, .. }: ProxyScope<'_>) -> ProxyPolicies<'_> {
-    let services: Vec<_> = index.services_with_endpoint(proxy.ips[0]).map(|(service, ..)| service).collect();
+/// Returns the policies for the waypoints in front of a pod and its Services, or only those with `hosts`.
+fn find_waypoint_policies<'i>(scope: ProxyScope<'i>, hosts: Option<&[Name]>) -> ProxyPolicies<'i> {
+    let ProxyScope { index, proxy, mesh, .. } = scope;
+    let services =
+        proxy.ips.iter().take(1).flat_map(|ip| index.services_with_endpoint(*ip)).map(|(service, ..)| service);
+    let services: Vec<_> = services.filter(|own| hosts.is_none_or(|hosts| hosts.contains(&own.hostname))).collect();
     let of_services = services.iter().filter_map(|service| find_service_waypoint(index, service));
     let waypoints: Vec<ObjectKey> = of_services.chain(find_pod_waypoint(index, proxy)).map(|found| found.key).collect();
     let applies = |key: &ObjectKey, targets: &[PolicyTarget]| {

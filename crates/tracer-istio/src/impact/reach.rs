@@ -20,6 +20,8 @@ pub(super) struct Reach {
     pub(super) hosts: SmallVec<[Name; 1]>,
     /// The namespace and name of each workload.
     pub(super) workloads: SmallVec<[ObjectKey; 1]>,
+    /// The same, with each port at which the call arrives.
+    pub(super) servers: SmallVec<[(ObjectKey, u16); 1]>,
     /// Whether an endpoint is neither a pod nor a node.
     is_outside: bool,
     /// A workload and a listener that the call reaches, although no container declares it.
@@ -108,6 +110,7 @@ impl Reach {
         add(&mut self.namespaces, &pod.key.namespace);
         let workload = ObjectKey { namespace: pod.key.namespace.clone(), name: pod.workload.name.clone() };
         add(&mut self.workloads, &workload);
+        add(&mut self.servers, &(workload.clone(), port));
         self.forwarded = self.forwarded.take().or(forwarded.clone());
         let port = match forwarded.unwrap_or(Listener::Port(port)) {
             Listener::Port(port) => port,

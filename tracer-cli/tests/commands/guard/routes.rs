@@ -231,3 +231,18 @@ fn guards_the_routes_of_a_listener_set_on_its_own_port() {
     run(&files, &["impact", "--base", "same.yaml", "-f", "all.yaml"]).expect(0, &[], &[]);
     run(&files, &["impact", "--base", "same.yaml", "-f", "none.yaml"]).expect(1, &["shop.example:81"], &[]);
 }
+
+#[test]
+fn only_a_further_shadowed_rule_fails_a_change() {
+    let dead = |value| {
+        format!("{{match: [{{headers: {{a: {{exact: {value}}}}}}}], route: [{{destination: {{host: cart}}}}]}}")
+    };
+    let render =
+        |rules: &str| SHOP.to_owned() + &object(ISTIO, "VirtualService", &format!("hosts: [web], http: [{rules}]"));
+    let old = format!("{{{TO_WEB}}}, {}", dead("a"));
+    let first = format!("{{match: [{{uri: {{exact: /new}}}}], {TO_WEB}}}");
+    for (new, status) in [(format!("{first}, {old}"), 0), (format!("{old}, {}", dead("b")), 1)] {
+        let files = [("old.yaml", &*render(&old)), ("new.yaml", &render(&new))];
+        run(&files, &["impact", "--base", "old.yaml", "-f", "new.yaml"]).expect(status, &[], &[]);
+    }
+}

@@ -14,7 +14,7 @@ use crate::mesh::facts::{
 use crate::mesh::index::Index;
 use crate::mesh::peer_authentication::pod_mtls_mode;
 use crate::mesh::proxy_scope::ProxyScope;
-use crate::net::{HBONE_PORT, Ktime};
+use crate::net::{HBONE_PORT, Ktime, Name};
 use rustc_hash::FxHashMap as HashMap;
 use std::mem::discriminant;
 
@@ -28,7 +28,9 @@ type PortServer<'i> = (&'i Pod, u16);
 #[derive(Clone, Copy)]
 struct CallEnd<'i> {
     scope: ProxyScope<'i>,
-    port: Option<u16>,
+    port: u16,
+    /// The hosts of the Services through which the calls come.
+    hosts: &'i [Name],
     lacks_identity: bool,
     lacks_tokens: bool,
 }
@@ -45,30 +47,33 @@ impl<'i> ServerComparison<'i> {
         Self { indexes, workloads: indexes.map(list_workloads), as_of }
     }
 
-    /// Returns what `new` admits less than the former server that is most like it.
-    pub fn compare_ports(&self, former: &[PortServer<'i>], (pod, port): PortServer<'i>) -> Option<AccessLoss> {
-        let former = former.iter().map(|(pod, port)| self.find_end(0, pod, Some(*port)));
-        find_least_loss(former.map(Some), self.find_end(1, pod, Some(port)))
+    /// Returns what a server of a Service admits less than the former server that is most like it.
+    pub fn compare_ports(&self, host: &Name, former: &[PortServer<'_>], new: PortServer<'_>) -> Option<AccessLoss> {
+        let hosts = std::slice::from_ref(host);
+        find_least_loss(former.iter().map(|old| Some(self.find_end(0, *old, hosts))), self.find_end(1, new, hosts))
     }
 
-    /// Returns the worst loss at the workloads that a call reaches anew, or at all of them if it loses mutual TLS.
+    /// Returns the worst loss at the ports that a call reaches anew, or at all of them if it loses mutual TLS.
     pub fn compare_ways(&self, ways: [&CallPrediction; 2], is_decrypted: bool) -> Option<AccessLoss> {
-        let [old, new] = ways.map(CallPrediction::workloads);
-        let find = |side: usize, key| Some(self.find_end(side, self.workloads[side].get(key)?, None));
-        let losses = new.iter().filter(|key| is_decrypted || !old.contains(key)).filter_map(|key| {
-            let former = old.iter().filter(|own| *own == key || !old.contains(key)).map(|key| find(0, key));
-            let end = CallEnd { lacks_identity: is_decrypted, ..find(1, key)? };
+        let [old, new] = ways.map(|way| &way.reach.servers);
+        let find = |side: usize, (workload, port): &(ObjectKey, u16)| {
+            Some(self.find_end(side, (self.workloads[side].get(workload)?, *port), ways[side].hosts()))
+        };
+        let losses = new.iter().filter(|server| is_decrypted || !old.contains(server)).filter_map(|server| {
+            let former = old.iter().filter(|own| *own == server || !old.contains(server)).map(|own| find(0, own));
+            let mut end = find(1, server)?;
+            end.lacks_identity |= is_decrypted;
             find_least_loss(former.chain(old.is_empty().then_some(None)), end)
         });
         losses.min_by_key(|loss| !loss.is_total)
     }
 
-    fn find_end(&self, side: usize, pod: &'i Pod, port: Option<u16>) -> CallEnd<'i> {
+    fn find_end<'e>(&'e self, side: usize, (pod, port): PortServer<'e>, hosts: &'e [Name]) -> CallEnd<'e> {
         let index = self.indexes[side];
-        let mode = port.and_then(|port| pod_mtls_mode(index, pod, port));
+        let mode = pod_mtls_mode(index, pod, port);
         let lacks_identity = !matches!(*pod.enrolment, Enrolment::Ambient(_))
             && mode.is_some_and(|found| found.mode == MtlsMode::Disable);
-        CallEnd { scope: ProxyScope::new(index, pod, self.as_of), port, lacks_identity, lacks_tokens: false }
+        CallEnd { scope: ProxyScope::new(index, pod, self.as_of), port, hosts, lacks_identity, lacks_tokens: false }
     }
 }
 
@@ -80,14 +85,16 @@ fn find_least_loss<'i>(former: impl Iterator<Item = Option<CallEnd<'i>>>, new: C
 
 fn compare_ends<'i>(old: Option<CallEnd<'i>>, mut new: CallEnd<'i>) -> Option<AccessLoss> {
     let (index, pod) = (old.unwrap_or(new).scope.index, new.scope.proxy);
-    let own = [old, Some(new)].map(|end| end.map(CallEnd::find_policies).unwrap_or_default());
+    let own = [old, Some(new)]
+        .map(|end| end.filter(|_| !new.bypasses_proxy()).map(CallEnd::find_policies).unwrap_or_default());
     // Without a former check of tokens, other manifests may have one.
     let [checked, checks] = own.each_ref().map(|(_, tokens)| tokens.iter().any(|policy| !policy.rules.is_empty()));
     new.lacks_tokens = checked && !checks && !new.scope.index.has_extensions();
     let narrowed: [Vec<_>; 2] = [(old.unwrap_or(new), &own[0]), (new, &own[1])]
         .map(|(end, (policies, _))| policies.iter().map(|policy| end.narrow_policy(policy)).collect());
     let of_proxy = compare_proxy(index, &[0, 1].map(|side| (narrowed[side].iter().collect(), own[side].1.clone())));
-    let in_front = [old, Some(new)].map(|end| end.map(|end| find_waypoint_policies(end.scope)).unwrap_or_default());
+    let in_front = [old, Some(new)]
+        .map(|end| end.map(|end| find_waypoint_policies(end.scope, Some(end.hosts))).unwrap_or_default());
     let of_waypoint = compare_proxy(index, &in_front).map(|(_, policies)| (false, policies));
     let found = [of_proxy, of_waypoint, compare_connections(old, new)].into_iter().flatten();
     let (is_total, policies) = found.min_by_key(|(is_total, _)| !is_total)?;
@@ -98,6 +105,7 @@ fn compare_ends<'i>(old: Option<CallEnd<'i>>, mut new: CallEnd<'i>) -> Option<Ac
 fn compare_connections<'i>(old: Option<CallEnd<'i>>, new: CallEnd<'i>) -> Option<super::Narrowing> {
     let (admits, ProxyScope { index, proxy, .. }) = (new.list_network_rules()?, new.scope);
     let admitted = old.and_then(CallEnd::list_network_rules).unwrap_or_else(|| vec![NetworkRule::default()]);
+    (admitted != admits).then_some(())?;
     let wide: Vec<_> = admits.iter().collect();
     admitted.iter().find(|rule| !covers_connections(&wide, rule))?;
     let policies = index.selecting_policies(proxy, PolicyDirection::Ingress);
@@ -113,13 +121,14 @@ impl<'i> CallEnd<'i> {
         matches!(*self.scope.proxy.enrolment, Enrolment::Ambient(_))
     }
 
+    fn bypasses_proxy(self) -> bool {
+        STATUS_PORTS.contains(&self.port)
+            || matches!(&*self.scope.proxy.enrolment, Enrolment::Sidecar(proxy)
+                if proxy.capture.exclude_inbound_ports.contains(&self.port))
+    }
+
     fn find_policies(self) -> ProxyPolicies<'i> {
-        let is_excluded = |port| {
-            STATUS_PORTS.contains(&port)
-                || matches!(&*self.scope.proxy.enrolment, Enrolment::Sidecar(proxy)
-                    if proxy.capture.exclude_inbound_ports.contains(&port))
-        };
-        if self.port.is_some_and(is_excluded) { ProxyPolicies::default() } else { find_own_policies(self.scope) }
+        if self.bypasses_proxy() { ProxyPolicies::default() } else { find_own_policies(self.scope) }
     }
 
     /// Returns whether all calls meet a condition, or none does. `None` means that it depends on the call.
@@ -129,8 +138,8 @@ impl<'i> CallEnd<'i> {
             // ztunnel fails safe.
             _ if self.is_ambient() && attribute.is_http_only() => return Some(*action != AuthorizationAction::Allow),
             Attribute::DestinationPort => {
-                let port = self.port?;
-                let [is_in, is_out] = [values, not_values].map(|all| all.iter().any(|value| value.parse() == Ok(port)));
+                let [is_in, is_out] =
+                    [values, not_values].map(|all| all.iter().any(|value| value.parse() == Ok(self.port)));
                 return Some((is_in || values.is_empty()) && !is_out);
             }
             Attribute::SourcePrincipal
@@ -175,8 +184,8 @@ impl<'i> CallEnd<'i> {
     fn list_network_rules(self) -> Option<Vec<NetworkRule>> {
         let ProxyScope { index, proxy, .. } = self.scope;
         let policies = index.selecting_policies(proxy, PolicyDirection::Ingress);
-        let on_wire = if self.is_ambient() { Some(HBONE_PORT) } else { self.port };
-        let has_port = |entry: &NetworkPort, port: u16| match &entry.ports {
+        let port = if self.is_ambient() { HBONE_PORT } else { self.port };
+        let has_port = |entry: &NetworkPort| match &entry.ports {
             _ if entry.transport != Transport::Tcp => false,
             PortSelection::All => true,
             PortSelection::Range(first, last) => (*first..=*last).contains(&port),
@@ -184,11 +193,9 @@ impl<'i> CallEnd<'i> {
                 proxy.template.named_ports.iter().any(|named| (&named.name, named.number) == (name, port))
             }
         };
-        let rules = policies.iter().flat_map(|policy| &policy.ingress).flatten().filter_map(|rule| {
-            let Some(port) = on_wire else { return Some(rule.clone()) };
-            (rule.ports.is_empty() || rule.ports.iter().any(|entry| has_port(entry, port)))
-                .then(|| NetworkRule { peers: rule.peers.clone(), ports: Vec::new() })
-        });
+        let rules = policies.iter().flat_map(|policy| &policy.ingress).flatten();
+        let rules = rules.filter(|rule| rule.ports.is_empty() || rule.ports.iter().any(has_port));
+        let rules = rules.map(|rule| NetworkRule { peers: rule.peers.clone(), ports: Vec::new() });
         (!policies.is_empty() && !proxy.host_network).then(|| rules.collect())
     }
 }

@@ -136,7 +136,7 @@ async fn measure(kubeconfig: PathBuf, servers: &[String]) -> Result<(), BenchErr
                     applied = node.apply_next(Duration::MAX) => applied?,
                 }
             };
-            node.connect_to_pods().await
+            Box::pin(node.connect_to_pods()).await
         });
     }
     let (mut nodes, mut delays) = (Vec::new(), Delays::default());
