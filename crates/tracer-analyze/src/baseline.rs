@@ -8,7 +8,7 @@ use crate::chart::{Chart, describe_workload};
 use crate::check::FindingCheck;
 use crate::subject::{GapReach, Subject, name_object, name_workload};
 use serde_json::Value;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use tracer_api::{Code, Finding, Gap, ManifestPlace, ObjectName, Severity};
 use tracer_apps::FirstBytes;
@@ -27,6 +27,8 @@ pub(crate) struct Baseline {
     pub(crate) findings: HashMap<String, Severity>,
     /// Each workload with the hosts that it surely calls.
     pub(crate) hosts: HashSet<(String, String)>,
+    /// The revisions of Istio that are assumed to exist.
+    pub(crate) revisions: BTreeSet<Name>,
     pub(crate) gaps: Vec<(Gap, GapReach)>,
     /// The kind and the id of each gap of the call that is being simulated.
     pub(crate) gaps_of_call: Vec<(GapKind, String)>,

@@ -143,7 +143,7 @@ fn judge_calls<'c>(
         let call = (pair.key.from != MESH_CLIENTS).then(|| judge.judge(*pair));
         let is_kept_out = |call: &JudgedCall| {
             pair.call.has_unknown_clients
-                && call.effect == Effect::None
+                && (call.effect == Effect::None || call.effect == Effect::Mends && pair.new.is_none())
                 && call.verdicts[0].as_ref().is_some_and(is_denied)
         };
         match call.filter(|call| !is_kept_out(call)) {

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use tracer_api::{ManifestPlace, Severity};
 use tracer_istio::assumed::API_SERVER_ADDRESS;
 use tracer_istio::mesh::facts::{
-    AuthorityRef, BackendTlsPolicy, ControlPlane, Delta, Fact, INJECTOR_NAME, Kind, Labels, MeshConfig, MeshConfigMap,
-    Namespace, Node, ObjectKey, Pod, ServiceKind, Workload,
+    AuthorityRef, BackendTlsPolicy, ControlPlane, Delta, Fact, INJECTOR_NAME, InjectionWebhook, Kind, Labels,
+    MeshConfig, MeshConfigMap, Namespace, Node, ObjectKey, Pod, ServiceKind, Workload,
 };
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Name;
@@ -285,6 +285,7 @@ fn assume_mesh(index: &mut Index, namespaces: BTreeSet<&Name>, istio: &IstioInst
         }
         upsert(index, Fact::ControlPlane(ControlPlane::with_defaults("default".into())));
         assumed.push("Istio's default settings".to_owned());
+        assumed.extend(assume_revisions(index, report));
     }
     let root = index.mesh_config(None).root_namespace.clone();
     let assumes_strict =
@@ -324,6 +325,30 @@ fn assume_mesh(index: &mut Index, namespaces: BTreeSet<&Name>, istio: &IstioInst
     if !assumed.is_empty() {
         report.assume(&format!("a mesh with {}; --kube or --facts use your own", assumed.join(", ")));
     }
+}
+
+/// Makes the revisions that namespaces ask for other names of the assumed one. A revision that only the new render of a
+/// comparison names may be a mistake, so it stays unknown.
+fn assume_revisions(index: &mut Index, report: &mut AnalysisReport) -> Option<String> {
+    let keys = index.keys(Kind::Namespace);
+    let named = keys.iter().filter_map(|key| index.namespace(&key.name)?.labels.get("istio.io/rev").cloned());
+    let is_assumed =
+        |name: &Name| name != "default" && report.base.as_ref().is_none_or(|base| base.revisions.contains(name));
+    let revisions: BTreeSet<Name> = named.filter(is_assumed).collect();
+    for name in &revisions {
+        let tag = InjectionWebhook {
+            name: name.clone(),
+            tag: Some(name.clone()),
+            revision: "default".into(),
+            selectors: Vec::new(),
+        };
+        index.apply(NOW, &Delta::Upsert(Box::new(Fact::RevisionTag(tag))));
+    }
+    let names: Vec<String> = revisions.iter().map(ToString::to_string).collect();
+    if let Some(seen) = &mut report.seen {
+        seen.revisions = revisions;
+    }
+    (!names.is_empty()).then(|| format!("the revision {}", list_names(names.iter())))
 }
 
 /// Returns the manifest of a gateway's pod for each selector of Istio's Gateways, unless the manifests have a gateway.

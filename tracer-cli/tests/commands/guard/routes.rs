@@ -242,7 +242,39 @@ fn only_a_further_shadowed_rule_fails_a_change() {
     let old = format!("{{{TO_WEB}}}, {}", dead("a"));
     let first = format!("{{match: [{{uri: {{exact: /new}}}}], {TO_WEB}}}");
     for (new, status) in [(format!("{first}, {old}"), 0), (format!("{old}, {}", dead("b")), 1)] {
-        let files = [("old.yaml", &*render(&old)), ("new.yaml", &render(&new))];
-        run(&files, &["impact", "--base", "old.yaml", "-f", "new.yaml"]).expect(status, &[], &[]);
+        compare(&render(&old), &render(&new)).expect(status, &[], &[]);
     }
+}
+
+fn compare(old: &str, new: &str) -> GuardRun {
+    run(&[("old.yaml", old), ("new.yaml", new)], &["impact", "--base", "old.yaml", "-f", "new.yaml"])
+}
+
+#[test]
+fn the_revision_of_a_namespace_is_assumed_until_a_change_replaces_it() {
+    let old = SHOP.replace("istio-injection: enabled", "istio.io/rev: blue");
+    run(&[("a.yaml", &old)], &["analyze", "-f", "a.yaml"]).expect(0, &["the revision blue"], &["gap"]);
+    compare(&old, &(old.clone() + &virtual_service(TO_WEB))).expect(0, &[], &["gap"]);
+    compare(&old, &old.replace("blue", "bleu")).expect(1, &["gap (mesh-config)"], &[]);
+}
+
+#[test]
+fn a_route_that_needs_a_token_breaks_with_its_gateway() {
+    let pod = "---\n{apiVersion: v1, kind: Pod, metadata: {name: edge, namespace: shop, labels: {istio: edge, sidecar.istio.io/inject: 'false'}}, \
+        spec: {containers: [{name: istio-proxy, args: [proxy, router]}]}}\n";
+    let rule = "action: DENY, rules: [{from: [{source: {notRequestPrincipals: ['*']}}]}]";
+    let rest = [
+        SHOP,
+        pod,
+        &object(
+            "security.istio.io",
+            "AuthorizationPolicy",
+            &format!("selector: {{matchLabels: {{istio: edge}}}}, {rule}"),
+        ),
+        &object(ISTIO, "VirtualService", &format!("hosts: [shop.example], gateways: [site], http: [{{{TO_WEB}}}]")),
+    ]
+    .concat();
+    let server = "port: {number: 8080, name: http, protocol: HTTP}, hosts: [shop.example]";
+    let gateway = object(ISTIO, "Gateway", &format!("selector: {{istio: edge}}, servers: [{{{server}}}]"));
+    compare(&(rest.clone() + &gateway), &rest).expect(1, &["breaks"], &["mends"]);
 }
