@@ -143,12 +143,12 @@ fn judge_calls<'c>(
         let call = (pair.key.from != MESH_CLIENTS).then(|| judge.judge(*pair));
         let is_kept_out = |call: &JudgedCall| {
             pair.call.has_unknown_clients
-                && (call.effect == Effect::None || call.effect == Effect::Mends && pair.new.is_none())
+                && matches!(call.effect, Effect::None | Effect::Mends)
                 && call.verdicts[0].as_ref().is_some_and(is_denied)
         };
-        match call.filter(|call| !is_kept_out(call)) {
-            Some(call) => judged.push((*pair, call)),
-            None => unguarded.push(*pair),
+        match call {
+            Some(call) if !is_kept_out(&call) => judged.push((*pair, call)),
+            call => unguarded.push((*pair, call.filter(|call| call.effect == Effect::Mends && pair.new.is_some()))),
         }
     }
     // A policy that keeps out a stand-in admits the real clients. Without the policies, the stand-in shows the rest of
@@ -157,11 +157,14 @@ fn judge_calls<'c>(
     {
         let open = [hide_policies(before, NOW), hide_policies(after, NOW)];
         let judge = CallJudge { indexes: [&open[0], &open[1]], reach, narrowing };
-        judged.extend(unguarded.into_iter().map(|pair| (pair, judge.judge(pair))));
+        judged.extend(unguarded.iter().map(|(pair, _)| (*pair, judge.judge(*pair))));
     }
     let servers = ServerComparison::new([before, after], NOW);
-    for (pair, call) in &mut judged[first_unguarded..] {
-        call.add_policies(&servers, pair.call.is_sure);
+    for ((pair, call), (_, mended)) in judged[first_unguarded..].iter_mut().zip(unguarded) {
+        call.add_policies(&servers, *pair);
+        if let Some(mended) = mended.filter(|_| call.effect == Effect::None) {
+            *call = mended;
+        }
     }
     judged
 }

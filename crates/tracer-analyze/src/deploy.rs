@@ -12,7 +12,7 @@ use tracer_api::{ManifestPlace, Severity};
 use tracer_istio::assumed::API_SERVER_ADDRESS;
 use tracer_istio::mesh::facts::{
     AuthorityRef, BackendTlsPolicy, ControlPlane, Delta, Fact, INJECTOR_NAME, InjectionWebhook, Kind, Labels,
-    MeshConfig, MeshConfigMap, Namespace, Node, ObjectKey, Pod, ServiceKind, Workload,
+    MeshConfig, MeshConfigMap, Namespace, Node, ObjectKey, Pod, ServiceKind, Workload, name_for_revision,
 };
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Name;
@@ -23,6 +23,9 @@ use tracer_objects::{ClusterEvent, FactsError, IstioInstallation, ObjectKind, So
 
 /// The creation time of new objects. In a conflict, Istio prefers the older objects of the mesh.
 const CREATED: &str = "2100-01-01T00:00:00Z";
+
+/// The largest number of revisions that are assumed.
+const MAX_REVISIONS: usize = 8;
 
 /// The user's mesh, before any pod or address is derived.
 #[derive(Debug, Default)]
@@ -119,7 +122,7 @@ pub(crate) fn deploy(
     report.has_control_plane = index.has_control_plane();
     if !has_mesh {
         report.doubts_strict = objects.iter().any(|object| object.fact_kind() == Some(Kind::VirtualService));
-        assume_mesh(index, replaced.iter().map(|(namespace, _)| namespace).collect(), istio, report);
+        assume_mesh(index, replaced.iter().map(|(namespace, _)| namespace).collect(), &workloads, istio, report);
         let gateways = assume_gateways(index, &workloads, report);
         workloads.extend(gateways);
     }
@@ -273,19 +276,19 @@ fn merge_with_mesh(index: &Index, mut delta: Delta) -> Delta {
 
 /// Adds Istio's default configuration, STRICT and injection, unless the manifests decide them. Manifests that
 /// install Istio are the mesh.
-fn assume_mesh(index: &mut Index, namespaces: BTreeSet<&Name>, istio: &IstioInstallation, report: &mut AnalysisReport) {
+fn assume_mesh(
+    index: &mut Index,
+    namespaces: BTreeSet<&Name>,
+    workloads: &[Value],
+    istio: &IstioInstallation,
+    report: &mut AnalysisReport,
+) {
     let upsert = |index: &mut Index, fact| index.apply(NOW, &Delta::Upsert(Box::new(fact)));
     let mut assumed = Vec::new();
     if !index.has_control_plane() {
-        upsert(index, Fact::MeshConfig(MeshConfigMap::of_revision("default", MeshConfig::default())));
-        let mut injector = MeshConfigMap::of_revision("default", MeshConfig::default());
-        (injector.key.name, injector.revision) = (INJECTOR_NAME.into(), None);
-        if index.injector_config_map(index.main_revision()).is_none() {
-            upsert(index, Fact::MeshConfig(injector));
-        }
-        upsert(index, Fact::ControlPlane(ControlPlane::with_defaults("default".into())));
+        assume_istiod(index, "default");
         assumed.push("Istio's default settings".to_owned());
-        assumed.extend(assume_revisions(index, report));
+        assumed.extend(assume_revisions(index, workloads, report));
     }
     let root = index.mesh_config(None).root_namespace.clone();
     let assumes_strict =
@@ -327,24 +330,40 @@ fn assume_mesh(index: &mut Index, namespaces: BTreeSet<&Name>, istio: &IstioInst
     }
 }
 
-/// Makes the revisions that namespaces ask for other names of the assumed one. A revision that only the new render of a
-/// comparison names may be a mistake, so it stays unknown.
-fn assume_revisions(index: &mut Index, report: &mut AnalysisReport) -> Option<String> {
-    let keys = index.keys(Kind::Namespace);
-    let named = keys.iter().filter_map(|key| index.namespace(&key.name)?.labels.get("istio.io/rev").cloned());
-    let is_assumed =
-        |name: &Name| name != "default" && report.base.as_ref().is_none_or(|base| base.revisions.contains(name));
-    let revisions: BTreeSet<Name> = named.filter(is_assumed).collect();
-    for name in &revisions {
-        let tag = InjectionWebhook {
-            name: name.clone(),
-            tag: Some(name.clone()),
-            revision: "default".into(),
-            selectors: Vec::new(),
-        };
-        index.apply(NOW, &Delta::Upsert(Box::new(Fact::RevisionTag(tag))));
+/// Adds an istiod with the default settings.
+fn assume_istiod(index: &mut Index, revision: &str) {
+    let mut injector = MeshConfigMap::of_revision(revision, MeshConfig::default());
+    (injector.key.name, injector.revision) = (name_for_revision(INJECTOR_NAME, revision), None);
+    let injector = (!index.keys(Kind::MeshConfig).contains(&injector.key)).then_some(injector);
+    let config_maps = [MeshConfigMap::of_revision(revision, MeshConfig::default())].into_iter().chain(injector);
+    let istiod = Fact::ControlPlane(ControlPlane::with_defaults(revision.into()));
+    for fact in config_maps.map(Fact::MeshConfig).chain([istiod]) {
+        index.apply(NOW, &Delta::Upsert(Box::new(fact)));
     }
-    let names: Vec<String> = revisions.iter().map(ToString::to_string).collect();
+}
+
+/// Adds the revisions that namespaces and pods ask for. A single one is another name of the assumed istiod. A revision
+/// that only the new render of a comparison names may be a mistake, so it stays unknown.
+fn assume_revisions(index: &mut Index, workloads: &[Value], report: &mut AnalysisReport) -> Option<String> {
+    let revisions = report.base.as_ref().map(|base| base.revisions.clone()).unwrap_or_else(|| {
+        let keys = index.keys(Kind::Namespace);
+        let named = keys.iter().filter_map(|key| index.namespace(&key.name)?.labels.get("istio.io/rev").cloned());
+        let of_pods = workloads.iter().filter_map(|own| {
+            let pod = own.pointer(derive::find_template_pointer(own)?)?;
+            pod["metadata"]["labels"]["istio.io/rev"].as_str().map(Name::from)
+        });
+        named.chain(of_pods).filter(|name| !["", "default"].contains(&name.as_str())).collect()
+    });
+    for name in revisions.iter().take(MAX_REVISIONS) {
+        if revisions.len() > 1 {
+            assume_istiod(index, name);
+        } else {
+            let (name, tag) = (name.clone(), Some(name.clone()));
+            let tag = InjectionWebhook { name, tag, revision: "default".into(), selectors: Vec::new() };
+            index.apply(NOW, &Delta::Upsert(Box::new(Fact::RevisionTag(tag))));
+        }
+    }
+    let names: Vec<String> = revisions.iter().take(MAX_REVISIONS).map(ToString::to_string).collect();
     if let Some(seen) = &mut report.seen {
         seen.revisions = revisions;
     }

@@ -255,7 +255,7 @@ fn report_shadowed_rules(chart: &Chart<'_>, index: &Index, objects: &RoutingObje
         let count: &mut usize = counts.entry(about.clone()).or_default();
         *count += 1;
         let message =
-            if *count == 1 { format!("A rule{about}.") } else { format!("Another rule{about} ({count} in all).") };
+            if *count == 1 { format!("A rule{about}.") } else { format!("Another rule{about} (number {count}).") };
         let remedy = "Put the narrower rule first, or delete the unused one.";
         report.add(new_finding(Severity::Hint, FindingCheck::Route, chart.describe(&place), message, remedy));
     }

@@ -3,7 +3,7 @@
 use super::changes::{ChangeReach, ChangeRole};
 use crate::NOW;
 use crate::baseline::{CallKey, SeenCall, SeenWay};
-use crate::call::{ASSUMED_GATEWAY, BY_IP, is_denial};
+use crate::call::{ASSUMED_GATEWAY, BY_IP, MESH_CLIENTS, is_denial};
 use crate::subject::{Subject, identify_caveat, name_workload};
 use std::collections::HashSet;
 use tracer_api::{ObjectName, Severity};
@@ -73,13 +73,14 @@ pub(super) fn is_denied(prediction: &CallPrediction) -> bool {
 
 impl JudgedCall {
     /// Adds to a call that was judged without policies what they mean for its new way.
-    pub(super) fn add_policies(&mut self, servers: &ServerComparison<'_>, is_sure: bool) {
+    pub(super) fn add_policies(&mut self, servers: &ServerComparison<'_>, pair: CallPair<'_>) {
         let [Some(before), Some(after)] = &self.verdicts else { return };
         let is_decrypted = self.effect == Effect::Decrypts;
         if matches!(self.effect, Effect::Breaks | Effect::Mends) || always_fails(&before.verdict) {
             return;
         }
-        let Some(loss) = servers.compare_ways([before, after], is_decrypted) else { return };
+        let (called, is_sure) = ((pair.key.from == MESH_CLIENTS).then_some(&*pair.key.to), pair.call.is_sure);
+        let Some(loss) = servers.compare_ways([before, after], called, is_decrypted) else { return };
         self.effect =
             if loss.is_total && is_sure && self.effect != Effect::Unknown { Effect::Breaks } else { Effect::Unknown };
         self.why = match (is_decrypted, loss.is_total) {

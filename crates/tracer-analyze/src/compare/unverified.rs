@@ -43,30 +43,62 @@ pub(super) fn find_gaps(changes: &[ObjectDifference<'_>]) -> Vec<Gap> {
     let mut found: Vec<_> =
         changes.iter().filter_map(|change| find_lost_exposure(change).or_else(|| find_lost_ambient(change))).collect();
     for (kind, place, fields) in UNVERIFIED {
-        let own = changes.iter().filter(|change| change.object.kind() == kind);
-        let own: Vec<_> =
-            own.map(|own| (own.object, own.list_versions().map(|one| list_parents(one, place)))).collect();
-        let mut gained = HashMap::new();
-        for (object, [old, new]) in &own {
-            let added = new.iter().filter(|(subject, _)| !old.contains_key(*subject));
-            gained.extend(added.map(|(subject, parents)| (subject, (*object, parents))));
-        }
-        for (object, [old, new]) in &own {
-            let has_gained = new.keys().any(|subject| !old.contains_key(subject));
-            found.extend(old.iter().find_map(|(subject, parents)| {
-                let successor = new.get(subject).map(|kept| (*object, kept)).or(gained.get(subject).copied());
-                let Some((successor, kept)) = successor else { return has_gained.then_some((*object, place[1])) };
-                let find_lost = |parent| kept.iter().map(|new| find_lost_field(fields, parent, new)).min()?;
-                Some((successor, parents.iter().copied().find_map(find_lost)?))
-            }));
-        }
+        found.extend(find_lost_fields(changes.iter().filter(|change| change.object.kind() == kind), place, fields));
     }
-    found.extend(find_first_tls(changes));
+    found.extend([true, false].into_iter().flat_map(|begins| find_switched_tls(changes, begins)));
+    let mut listed = HashSet::new();
+    found.retain(|(object, field)| listed.insert((name_object(object), *field)));
     let describe = |(object, field)| {
         let says = format!("the change of {field} in {} is not simulated", describe_object(object));
         Gap::new(GapKind::Change, says).about([name_object(object)])
     };
     found.into_iter().map(describe).collect()
+}
+
+/// Compares each former parent with a new one for the same subject and workloads. Without such a one, the object may be
+/// split or merged, so each of its possible heirs must keep the fields.
+fn find_lost_fields<'c, 'o: 'c>(
+    changes: impl Iterator<Item = &'c ObjectDifference<'o>>,
+    place: [&'static str; 2],
+    fields: &[&'static str],
+) -> Vec<(&'o SourceObject, &'static str)> {
+    let all: Vec<_> = changes.map(|own| (own, own.list_versions().map(|one| list_parents(one, place)))).collect();
+    let get_scope = |object: &SourceObject| {
+        ["selector", "targetRef", "targetRefs"].map(|field| object.value["spec"][field].to_string())
+    };
+    // `heirs` has one object for each set of values, and knows whether the subject is new for it.
+    let (mut twins, mut heirs) = (HashMap::<_, Vec<_>>::new(), HashMap::<_, BTreeMap<_, _>>::new());
+    for (change, [old, new]) in &all {
+        for (subject, parents) in new {
+            let values = parents.iter().flat_map(|parent| fields.iter().map(|field| parent[field].to_string()));
+            let key = (!old.contains_key(subject), values.collect::<Vec<_>>());
+            heirs.entry(subject).or_default().entry(key).or_insert((change.object, parents));
+            twins.entry((subject, get_scope(change.object))).or_default().push((change.object, parents));
+        }
+    }
+    let find_in_change = |(change, [old, new]): &(&ObjectDifference<'o>, [BTreeMap<String, Vec<&'o Value>>; 2])| {
+        let scope = get_scope(change.list_versions()[0]?);
+        let has_gained = new.keys().any(|subject| !old.contains_key(subject));
+        old.iter().find_map(|(subject, parents)| {
+            let find_loss = |&(heir, kept): &(&'o SourceObject, &Vec<&Value>)| {
+                let find_lost = |parent| kept.iter().map(|new| find_lost_field(fields, parent, new)).min()?;
+                Some((heir, parents.iter().copied().find_map(find_lost)?))
+            };
+            let own = new.get(subject).map(|kept| (change.object, kept));
+            if own.is_some() && get_scope(change.object) == scope {
+                return own.as_ref().and_then(find_loss);
+            }
+            if let Some(twins) = twins.get(&(subject, scope.clone())) {
+                return twins.iter().map(find_loss).collect::<Option<Vec<_>>>()?.pop();
+            }
+            if own.is_none() && has_gained && !heirs.get(subject).is_some_and(|all| all.keys().any(|key| key.0)) {
+                return Some((change.object, place[1]));
+            }
+            let others = heirs.get(subject)?.iter().filter(|((is_new, _), _)| *is_new || own.is_none());
+            own.iter().chain(others.map(|(_, heir)| heir)).find_map(find_loss)
+        })
+    };
+    all.iter().filter_map(find_in_change).collect()
 }
 
 fn find_lost_field(fields: &[&'static str], old: &Value, new: &Value) -> Option<&'static str> {
@@ -92,20 +124,25 @@ fn find_lost_ambient<'o>(change: &ObjectDifference<'o>) -> Option<(&'o SourceObj
     (was && !is).then_some((change.object, "the profile ambient"))
 }
 
-/// Returns the BackendTLSPolicies that begin to apply to a Service which the change does not create.
-fn find_first_tls<'o>(changes: &[ObjectDifference<'o>]) -> Vec<(&'o SourceObject, &'static str)> {
+/// Returns the BackendTLSPolicies that begin or cease to apply to a port of a Service which is in both renders.
+fn find_switched_tls<'o>(changes: &[ObjectDifference<'o>], begins: bool) -> Vec<(&'o SourceObject, &'static str)> {
     let list_targets = |policy: &'o SourceObject| {
-        items(&policy.value["spec"]["targetRefs"]).map(|target| (policy.namespace(), text(&target["name"])))
+        let targets = items(&policy.value["spec"]["targetRefs"]);
+        targets.map(|target| (policy.namespace(), text(&target["name"]), text(&target["sectionName"])))
     };
-    let policies = || changes.iter().filter(|change| change.object.kind() == "BackendTLSPolicy");
-    let created = changes.iter().filter(|change| {
-        change.action == ObjectAction::Created && matches!(change.object.kind(), "Service" | "ServiceEntry")
-    });
-    let former = policies().filter_map(|change| change.list_versions()[0]).flat_map(list_targets);
-    let known: HashSet<_> =
-        created.map(|change| (change.object.namespace(), change.object.name())).chain(former).collect();
-    let new = policies().filter_map(|change| change.list_versions()[1]);
-    new.filter(|policy| list_targets(policy).any(|target| !known.contains(&target)))
+    let list_policies = |is_new: bool| {
+        let policies = changes.iter().filter(|change| change.object.kind() == "BackendTLSPolicy");
+        policies.filter_map(move |change| change.list_versions()[usize::from(is_new)])
+    };
+    let action = if begins { ObjectAction::Created } else { ObjectAction::Deleted };
+    let services = changes.iter().filter(|change| change.action == action).map(|change| change.object);
+    let services = services.filter(|object| matches!(object.kind(), "Service" | "ServiceEntry"));
+    let services = services.map(|object| (object.namespace(), object.name(), ""));
+    let known: HashSet<_> = services.chain(list_policies(!begins).flat_map(list_targets)).collect();
+    let is_switched =
+        |(namespace, name, port)| ["", port].iter().all(|port| !known.contains(&(namespace, name, *port)));
+    list_policies(begins)
+        .filter(|policy| list_targets(policy).any(is_switched))
         .map(|own| (own, "targetRefs"))
         .collect()
 }

@@ -79,14 +79,14 @@ impl<'t> WordReader<'t> {
 
     fn extend_prefix(&mut self, key: &str) {
         if !key.is_empty() && self.prefix.len() + key.len() <= MAX_PATH {
-            self.prefix.extend([&*join_words(key), "-"]);
+            self.prefix.extend([&*split_words(key), "-"]);
         }
     }
 
     pub(super) fn set_key(&mut self, word: &str) {
         let written = tracer_text::phrase(word.trim_end_matches(':')).into_owned();
         let name = join_words(&written);
-        let words = self.prefix.clone() + &name;
+        let words = self.prefix.clone() + &split_words(&written);
         self.key = Rc::new(SettingKey { path: normalize_key(&words), name, written, words });
     }
 
@@ -208,6 +208,18 @@ impl<'t> WordReader<'t> {
 
 fn join_words(key: &str) -> String {
     key.trim_start_matches('-').to_ascii_lowercase().replace(['_', '.'], "-")
+}
+
+/// Joins the words of a key, where a capital letter after a small one begins a word too.
+fn split_words(key: &str) -> String {
+    let mut words = String::with_capacity(key.len());
+    for letter in key.chars() {
+        if letter.is_ascii_uppercase() && words.ends_with(|last: char| last.is_ascii_lowercase()) {
+            words.push('-');
+        }
+        words.push(letter);
+    }
+    join_words(&words)
 }
 
 /// Replaces each range of a shell or of MinIO, such as `{0..3}`, by its first number.

@@ -272,7 +272,47 @@ fn what_no_call_can_try_is_a_gap() {
     let both = edit(&base, "name: web}] => name: web}, {group: '', kind: Service, name: stock}]");
     let [web, stock] = ["web", "stock"].map(|name| format!("{{group: '', kind: Service, name: {name}}}"));
     assert!(!is_gap(&both, &format!("{web}, {stock} => {stock}, {web}")));
+    assert!(is_gap(&both, &format!("{web},  => ")) && is_gap(&base, "-BackendTLSPolicy shop/tls"));
+    assert!(!is_gap(&base, "-BackendTLSPolicy shop/tls; -Service shop/web"));
+    let one_port = "name: web}] => name: web, sectionName: a}]";
+    let second_port = "sectionName: a} => sectionName: a}, {group: '', kind: Service, name: web, sectionName: b}";
+    assert!(is_gap(&base, one_port) && is_gap(&edit(&base, one_port), second_port));
     assert!(is_gap(&edit(PLATFORM, open), "LoadBalancer => ClusterIP"));
+}
+
+#[test]
+fn a_forwarded_token_is_followed_through_renames_splits_and_merges() {
+    let policy = |name: &str, app: &str, forwards: bool| {
+        let selector =
+            if app.is_empty() { String::new() } else { format!("selector: {{matchLabels: {{app: {app}}}}}, ") };
+        let rule = format!("issuer: me, jwksUri: 'https://me.example', forwardOriginalToken: {forwards}");
+        format!("+RequestAuthentication shop/{name} {{{selector}jwtRules: [{{{rule}}}]}}")
+    };
+    let two = edit(PLATFORM, &[policy("a", "cart", true), policy("b", "web", false)].join("; "));
+    let all = edit(PLATFORM, &policy("a", "", true));
+    let split = |name, forwards| {
+        format!("-RequestAuthentication shop/a; {}; {}", policy(name, "web", true), policy("c", "cart", forwards))
+    };
+    let merge = |forwards| {
+        format!("-RequestAuthentication shop/a; -RequestAuthentication shop/b; {}", policy("b", "", forwards))
+    };
+    for (base, edits, is_lost) in [
+        (&two, "shop/a => shop/xa; shop/b => shop/xb".to_owned(), false),
+        (
+            &two,
+            "{app: cart}}, jwt => {app: cart, version: v1}}, jwt; {app: web}}, jwt => {app: web, version: v1}}, jwt"
+                .into(),
+            false,
+        ),
+        (&two, merge(true), false),
+        (&two, merge(false), true),
+        (&all, split("a", true), false),
+        (&all, split("a", false), true),
+        (&all, split("b", false), true),
+    ] {
+        let has_gap = compare(base, &edits).gaps.iter().any(|gap| gap.says.contains("forwardOriginalToken"));
+        assert_eq!(has_gap, is_lost, "{edits}");
+    }
 }
 
 /// A Service without known clients, and a second one.
@@ -409,6 +449,8 @@ fn an_address_of_a_feature_that_is_off_is_a_hint() {
         ("a.yaml", "{board: {enabled: false, url: 'http://web:80'}}", Severity::Hint),
         ("a.yaml", "{board: {enabled: false, url: 'http://web:81'}}", Severity::Hint),
         ("a.yaml", "{board: {enabled: false, client: {url: 'http://web:80'}}}", Severity::Hint),
+        ("a.yaml", "{boardEnabled: false, boardUrl: 'http://web:81'}", Severity::Hint),
+        ("a.yaml", "{logEnabled: false, loginUrl: 'http://web:81'}", Severity::Error),
         ("a.properties", "log.enabled=false\nlogin.url=http://web:80", Severity::Error),
         ("a.properties", "board.enabled=false\nboard.url=http://web:80", Severity::Hint),
     ] {

@@ -256,6 +256,41 @@ fn the_revision_of_a_namespace_is_assumed_until_a_change_replaces_it() {
     run(&[("a.yaml", &old)], &["analyze", "-f", "a.yaml"]).expect(0, &["the revision blue"], &["gap"]);
     compare(&old, &(old.clone() + &virtual_service(TO_WEB))).expect(0, &[], &["gap"]);
     compare(&old, &old.replace("blue", "bleu")).expect(1, &["gap (mesh-config)"], &[]);
+    let of_pods = SHOP.replace("labels: {app:", "labels: {istio.io/rev: blue, app:");
+    let of_pods = of_pods.replace("istio-injection: enabled", "");
+    run(&[("a.yaml", &of_pods)], &["analyze", "-f", "a.yaml"]).expect(0, &["the revision blue"], &["gap"]);
+}
+
+#[test]
+fn a_policy_of_one_assumed_revision_does_not_count_for_another() {
+    let others = ["blue", "green"].map(|name| {
+        format!(
+            "---\n{{apiVersion: v1, kind: Namespace, metadata: {{name: {name}, labels: {{istio.io/rev: {name}}}}}}}\n"
+        )
+    });
+    let policy = "---\n{apiVersion: security.istio.io/v1, kind: AuthorizationPolicy, \
+        metadata: {name: all, namespace: shop, labels: {istio.io/rev: blue}}, spec: {rules: [{}]}}\n";
+    let [blue, green] = ["blue", "green"]
+        .map(|name| SHOP.replace("istio-injection: enabled", &format!("istio.io/rev: {name}")) + &others.concat());
+    compare(&blue, &green).expect(0, &[], &["gap"]);
+    compare(&(blue + policy), &(green + policy)).expect(1, &["gap (unsimulated-field)"], &[]);
+}
+
+#[test]
+fn the_policies_of_a_called_service_stay_with_its_waypoint() {
+    let mesh = "istio.io/dataplane-mode: ambient, istio.io/use-waypoint: edge";
+    let waypoint = "---\n{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: edge, namespace: shop}, \
+        spec: {gatewayClassName: istio-waypoint, listeners: [{name: mesh, port: 15008, protocol: HBONE}]}}\n";
+    let web = "[{group: '', kind: Service, name: web}]";
+    let tokens = format!("targetRefs: {web}, jwtRules: [{{issuer: me, jwksUri: 'https://me.example'}}]");
+    let render = |backend: &str| {
+        let route = format!("parentRefs: {web}, rules: [{{backendRefs: [{{name: {backend}, port: 80}}]}}]");
+        SHOP.replace("istio-injection: enabled", mesh)
+            + waypoint
+            + &object("security.istio.io", "RequestAuthentication", &tokens)
+            + &object(API, "HTTPRoute", &route)
+    };
+    compare(&render("web"), &render("cart")).expect(0, &[], &["unknown"]);
 }
 
 #[test]
@@ -263,18 +298,26 @@ fn a_route_that_needs_a_token_breaks_with_its_gateway() {
     let pod = "---\n{apiVersion: v1, kind: Pod, metadata: {name: edge, namespace: shop, labels: {istio: edge, sidecar.istio.io/inject: 'false'}}, \
         spec: {containers: [{name: istio-proxy, args: [proxy, router]}]}}\n";
     let rule = "action: DENY, rules: [{from: [{source: {notRequestPrincipals: ['*']}}]}]";
+    let policy = object(
+        "security.istio.io",
+        "AuthorizationPolicy",
+        &format!("selector: {{matchLabels: {{istio: edge}}}}, {rule}"),
+    );
     let rest = [
         SHOP,
         pod,
-        &object(
-            "security.istio.io",
-            "AuthorizationPolicy",
-            &format!("selector: {{matchLabels: {{istio: edge}}}}, {rule}"),
-        ),
+        &policy,
         &object(ISTIO, "VirtualService", &format!("hosts: [shop.example], gateways: [site], http: [{{{TO_WEB}}}]")),
     ]
     .concat();
     let server = "port: {number: 8080, name: http, protocol: HTTP}, hosts: [shop.example]";
     let gateway = object(ISTIO, "Gateway", &format!("selector: {{istio: edge}}, servers: [{{{server}}}]"));
     compare(&(rest.clone() + &gateway), &rest).expect(1, &["breaks"], &["mends"]);
+    let old = rest
+        + &gateway
+        + "---\n{apiVersion: v1, kind: Service, metadata: {name: odd, namespace: shop}, \
+        spec: {selector: {app: web}, ports: [{name: http, port: 80, targetPort: 7}]}}\n";
+    let open = old.replace(&policy, "");
+    compare(&old, &open).expect(0, &["mends"], &[]);
+    compare(&old, &open.replace("{host: web", "{host: odd")).expect(1, &["unknown"], &["mends"]);
 }

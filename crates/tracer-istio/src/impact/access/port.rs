@@ -14,6 +14,7 @@ use crate::mesh::facts::{
 use crate::mesh::index::Index;
 use crate::mesh::peer_authentication::pod_mtls_mode;
 use crate::mesh::proxy_scope::ProxyScope;
+use crate::mesh::waypoint::find_service_waypoint;
 use crate::net::{HBONE_PORT, Ktime, Name};
 use rustc_hash::FxHashMap as HashMap;
 use std::mem::discriminant;
@@ -53,11 +54,23 @@ impl<'i> ServerComparison<'i> {
         find_least_loss(former.iter().map(|old| Some(self.find_end(0, *old, hosts))), self.find_end(1, new, hosts))
     }
 
-    /// Returns the worst loss at the ports that a call reaches anew, or at all of them if it loses mutual TLS.
-    pub fn compare_ways(&self, ways: [&CallPrediction; 2], is_decrypted: bool) -> Option<AccessLoss> {
+    /// Returns the worst loss at the ports that a call reaches anew, or at all of them if it loses mutual TLS. `called` is
+    /// the host of a call inside the mesh.
+    pub fn compare_ways(
+        &self,
+        ways: [&CallPrediction; 2],
+        called: Option<&str>,
+        is_decrypted: bool,
+    ) -> Option<AccessLoss> {
+        // A waypoint applies the policies of the called Service to every backend. `find_access_losses` compares those.
+        let has_waypoint = self.indexes.iter().all(|index| {
+            let mut services = called.into_iter().flat_map(|host| index.services_named(host));
+            services.any(|service| find_service_waypoint(index, service).is_some())
+        });
         let [old, new] = ways.map(|way| &way.reach.servers);
         let find = |side: usize, (workload, port): &(ObjectKey, u16)| {
-            Some(self.find_end(side, (self.workloads[side].get(workload)?, *port), ways[side].hosts()))
+            let hosts = if has_waypoint { &[] } else { ways[side].hosts() };
+            Some(self.find_end(side, (self.workloads[side].get(workload)?, *port), hosts))
         };
         let losses = new.iter().filter(|server| is_decrypted || !old.contains(server)).filter_map(|server| {
             let former = old.iter().filter(|own| *own == server || !old.contains(server)).map(|own| find(0, own));
