@@ -342,20 +342,22 @@ fn assume_istiod(index: &mut Index, revision: &str) {
     }
 }
 
-/// Adds the revisions that namespaces and pods ask for. A single one is another name of the assumed istiod. A revision
-/// that only the new render of a comparison names may be a mistake, so it stays unknown.
+/// Adds the revisions that namespaces and pods ask for. If all ask for the same, it is another name of the assumed istiod.
+/// A revision that only the new render of a comparison names may be a mistake, so it stays unknown.
 fn assume_revisions(index: &mut Index, workloads: &[Value], report: &mut AnalysisReport) -> Option<String> {
-    let revisions = report.base.as_ref().map(|base| base.revisions.clone()).unwrap_or_else(|| {
-        let keys = index.keys(Kind::Namespace);
-        let named = keys.iter().filter_map(|key| index.namespace(&key.name)?.labels.get("istio.io/rev").cloned());
-        let of_pods = workloads.iter().filter_map(|own| {
-            let pod = own.pointer(derive::find_template_pointer(own)?)?;
-            pod["metadata"]["labels"]["istio.io/rev"].as_str().map(Name::from)
-        });
-        named.chain(of_pods).filter(|name| !["", "default"].contains(&name.as_str())).collect()
+    let of_namespaces = index.keys(Kind::Namespace).into_iter().filter_map(|key| {
+        let labels = &index.namespace(&key.name)?.labels;
+        let is_default = labels.get("istio-injection").is_some_and(|value| value == "enabled");
+        if is_default { Some("default".into()) } else { labels.get("istio.io/rev").cloned() }
     });
+    let of_pods = workloads.iter().filter_map(|own| {
+        own.pointer(derive::find_template_pointer(own)?)?["metadata"]["labels"]["istio.io/rev"].as_str().map(Name::from)
+    });
+    let mut named: BTreeSet<Name> = of_namespaces.chain(of_pods).filter(|name| !name.is_empty()).collect();
+    let uses_default = named.remove("default");
+    let revisions = report.base.as_ref().map_or(named, |base| base.revisions.clone());
     for name in revisions.iter().take(MAX_REVISIONS) {
-        if revisions.len() > 1 {
+        if uses_default || revisions.len() > 1 {
             assume_istiod(index, name);
         } else {
             let (name, tag) = (name.clone(), Some(name.clone()));

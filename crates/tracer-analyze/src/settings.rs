@@ -83,7 +83,7 @@ pub(crate) struct SettingKey {
     pub(crate) name: String,
     /// The keys of all its sections and the last key, as `tracer_apps::normalize_key` returns them.
     pub(crate) path: String,
-    /// The same keys in the form of `name`, with `-` between them and between the words of `camelCase`.
+    /// The same keys in the form of `name`, with `-` between them and between the words of a last key in `camelCase`.
     words: String,
 }
 

@@ -72,7 +72,9 @@ fn find_lost_fields<'c, 'o: 'c>(
         for (subject, parents) in new {
             let values = parents.iter().flat_map(|parent| fields.iter().map(|field| parent[field].to_string()));
             let key = (!old.contains_key(subject), values.collect::<Vec<_>>());
-            heirs.entry(subject).or_default().entry(key).or_insert((change.object, parents));
+            if key.0 || change.former.is_some_and(|former| get_scope(former) != get_scope(change.object)) {
+                heirs.entry(subject).or_default().entry(key).or_insert((change.object, parents));
+            }
             twins.entry((subject, get_scope(change.object))).or_default().push((change.object, parents));
         }
     }
@@ -124,7 +126,7 @@ fn find_lost_ambient<'o>(change: &ObjectDifference<'o>) -> Option<(&'o SourceObj
     (was && !is).then_some((change.object, "the profile ambient"))
 }
 
-/// Returns the BackendTLSPolicies that begin or cease to apply to a port of a Service which is in both renders.
+/// Returns the BackendTLSPolicies that begin or cease to apply to a Service or port, unless the change adds or removes that.
 fn find_switched_tls<'o>(changes: &[ObjectDifference<'o>], begins: bool) -> Vec<(&'o SourceObject, &'static str)> {
     let list_targets = |policy: &'o SourceObject| {
         let targets = items(&policy.value["spec"]["targetRefs"]);
@@ -134,13 +136,16 @@ fn find_switched_tls<'o>(changes: &[ObjectDifference<'o>], begins: bool) -> Vec<
         let policies = changes.iter().filter(|change| change.object.kind() == "BackendTLSPolicy");
         policies.filter_map(move |change| change.list_versions()[usize::from(is_new)])
     };
-    let action = if begins { ObjectAction::Created } else { ObjectAction::Deleted };
-    let services = changes.iter().filter(|change| change.action == action).map(|change| change.object);
-    let services = services.filter(|object| matches!(object.kind(), "Service" | "ServiceEntry"));
-    let services = services.map(|object| (object.namespace(), object.name(), ""));
-    let known: HashSet<_> = services.chain(list_policies(!begins).flat_map(list_targets)).collect();
-    let is_switched =
-        |(namespace, name, port)| ["", port].iter().all(|port| !known.contains(&(namespace, name, *port)));
+    let kept: HashSet<_> = list_policies(!begins).flat_map(list_targets).collect();
+    let services = changes.iter().filter(|change| matches!(change.object.kind(), "Service" | "ServiceEntry"));
+    let services: HashMap<_, _> = services.map(|own| ((own.object.namespace(), own.object.name()), own)).collect();
+    let is_switched = |target @ (namespace, name, port): (&str, &str, &str)| {
+        let has_port = |service: &SourceObject| {
+            port.is_empty() || items(&service.value["spec"]["ports"]).any(|own| own["name"] == port)
+        };
+        let is_in_both = |own: &&ObjectDifference<'_>| own.list_versions().iter().all(|one| one.is_some_and(has_port));
+        !kept.contains(&target) && services.get(&(namespace, name)).is_none_or(is_in_both)
+    };
     list_policies(begins)
         .filter(|policy| list_targets(policy).any(is_switched))
         .map(|own| (own, "targetRefs"))

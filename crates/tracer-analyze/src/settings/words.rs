@@ -31,7 +31,7 @@ pub(super) struct WordReader<'t> {
     sections: usize,
     /// The sections with `enabled: false`.
     switched_off: HashSet<usize>,
-    /// Whether each key that ends in `enabled` is always `false`, by its words without that end.
+    /// Whether each key that ends in `enabled` is always `false`, by its path without that end.
     switches: HashMap<String, bool>,
 }
 
@@ -79,7 +79,7 @@ impl<'t> WordReader<'t> {
 
     fn extend_prefix(&mut self, key: &str) {
         if !key.is_empty() && self.prefix.len() + key.len() <= MAX_PATH {
-            self.prefix.extend([&*split_words(key), "-"]);
+            self.prefix.extend([&*join_words(key), "-"]);
         }
     }
 
@@ -117,7 +117,7 @@ impl<'t> WordReader<'t> {
         let (is_key, is_listed) = (word.ends_with(':') || part.ends_with('='), part.ends_with(','));
         let feature = self.key.words.strip_suffix("-enabled");
         if let Some((feature, is_on)) = feature.zip(word.parse::<bool>().ok()) {
-            *self.switches.entry(feature.to_owned()).or_insert(true) &= !is_on;
+            *self.switches.entry(normalize_key(feature)).or_insert(true) &= !is_on;
             let section = self.open.last().filter(|_| !is_on && self.key.name == "enabled");
             self.switched_off.extend(section.map(|(section, _)| *section));
         }
@@ -192,8 +192,9 @@ impl<'t> WordReader<'t> {
             [Some(&setting.place), None].into_iter().find_map(|line| *ports.get(&(*section, line, stem))?)
         };
         let found: Vec<Option<u16>> = self.values.iter().map(find_port).collect();
-        let is_below_switch =
-            |words: &str| words.match_indices('-').any(|(end, _)| self.switches.get(&words[..end]) == Some(&true));
+        let is_below_switch = |words: &str| {
+            words.match_indices('-').any(|(end, _)| self.switches.get(&normalize_key(&words[..end])) == Some(&true))
+        };
         self.values
             .into_iter()
             .zip(found)

@@ -274,9 +274,13 @@ fn what_no_call_can_try_is_a_gap() {
     assert!(!is_gap(&both, &format!("{web}, {stock} => {stock}, {web}")));
     assert!(is_gap(&both, &format!("{web},  => ")) && is_gap(&base, "-BackendTLSPolicy shop/tls"));
     assert!(!is_gap(&base, "-BackendTLSPolicy shop/tls; -Service shop/web"));
-    let one_port = "name: web}] => name: web, sectionName: a}]";
-    let second_port = "sectionName: a} => sectionName: a}, {group: '', kind: Service, name: web, sectionName: b}";
-    assert!(is_gap(&base, one_port) && is_gap(&edit(&base, one_port), second_port));
+    let (one_port, new_port) =
+        ("name: web}] => name: web, sectionName: http}]", "8080}]}\nService => 8080}, {name: b, port: 81}]}\nService");
+    let second_port = "sectionName: http} => sectionName: http}, {group: '', kind: Service, name: web, sectionName: b}";
+    assert!(is_gap(&edit(&base, &format!("{one_port}; {new_port}")), second_port));
+    assert!(is_gap(&base, one_port) && !is_gap(&edit(&base, one_port), &format!("{new_port}; {second_port}")));
+    let own = policy.replace("shop/tls", "shop/own").replace("web}", "web, sectionName: http}");
+    assert!(is_gap(&edit(&base, &own.replace("a.example", "b.example")), "-BackendTLSPolicy shop/own"));
     assert!(is_gap(&edit(PLATFORM, open), "LoadBalancer => ClusterIP"));
 }
 
@@ -304,6 +308,7 @@ fn a_forwarded_token_is_followed_through_renames_splits_and_merges() {
                 .into(),
             false,
         ),
+        (&two, "-RequestAuthentication shop/a".into(), false),
         (&two, merge(true), false),
         (&two, merge(false), true),
         (&all, split("a", true), false),
@@ -451,6 +456,8 @@ fn an_address_of_a_feature_that_is_off_is_a_hint() {
         ("a.yaml", "{board: {enabled: false, client: {url: 'http://web:80'}}}", Severity::Hint),
         ("a.yaml", "{boardEnabled: false, boardUrl: 'http://web:81'}", Severity::Hint),
         ("a.yaml", "{logEnabled: false, loginUrl: 'http://web:81'}", Severity::Error),
+        ("a.yaml", "{auth: {enabled: false}, authService: {url: 'http://web:81'}}", Severity::Error),
+        ("a.yaml", "{myBoardEnabled: false, myBoard: {url: 'http://web:81'}}", Severity::Hint),
         ("a.properties", "log.enabled=false\nlogin.url=http://web:80", Severity::Error),
         ("a.properties", "board.enabled=false\nboard.url=http://web:80", Severity::Hint),
     ] {

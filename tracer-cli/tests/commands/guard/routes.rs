@@ -274,6 +274,9 @@ fn a_policy_of_one_assumed_revision_does_not_count_for_another() {
         .map(|name| SHOP.replace("istio-injection: enabled", &format!("istio.io/rev: {name}")) + &others.concat());
     compare(&blue, &green).expect(0, &[], &["gap"]);
     compare(&(blue + policy), &(green + policy)).expect(1, &["gap (unsimulated-field)"], &[]);
+    let default = SHOP.to_owned() + policy;
+    let blue = default.replace("istio-injection: enabled", "istio.io/rev: blue");
+    compare(&blue, &default).expect(1, &["gap (unsimulated-field)"], &[]);
 }
 
 #[test]
