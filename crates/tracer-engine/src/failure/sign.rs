@@ -13,7 +13,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 use tracer_istio::gap::GapKind;
 use tracer_istio::net::{Endpoint, Ktime, Name, ZTUNNEL_MARK};
-use tracer_istio::verdict::{CandidateReason, Class, Reason};
+use tracer_istio::verdict::{CandidateReason, Cause, Class, Reason};
 use tracer_istio::walk::outcome::Outcome;
 
 /// The way in which a request failed.
@@ -440,7 +440,8 @@ impl Sign {
             429 | 502..=504 => 14,
             _ => 2,
         };
-        let is_fixed = outcome.reason == Reason::AnsweredByRoute && outcome.causes.is_empty();
+        let is_fixed = matches!(outcome.reason, Reason::AnsweredByRoute | Reason::NoVirtualHost)
+            && !outcome.causes.contains(&Cause::FaultInjected);
         match self {
             Self::Answer(AnswerError::Response { head, grpc_status })
                 if is_fixed && grpc_status == Some(code) && !head.body.is_some_and(ResponseBody::is_phrase) =>

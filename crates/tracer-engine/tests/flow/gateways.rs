@@ -233,22 +233,27 @@ fn a_routes_fixed_success_does_not_hide_the_gateways_later_errors() {
 }
 
 #[test]
-fn a_routes_fixed_success_is_an_error_for_grpc() {
-    let mut cluster = cluster_with_routes("HTTP");
-    let Some(Fact::VirtualService(routes)) = cluster.facts.last_mut() else { panic!() };
-    routes.http[0].response = Some(200);
-    let mut lab = Lab::new(cluster);
-    let mut conn = open(&mut lab, outsider(1), &payloads::http("shop.example"));
-    answer(&mut lab, &mut conn, own_answer(500, None), true);
-    for event in &mut lab.wire.events {
-        if let SocketChange::Answered(Answer { error: Some(AnswerError::Response { grpc_status, .. }), .. }) =
-            &mut event.change
-        {
-            *grpc_status = Some(2);
+fn a_fixed_success_and_a_redirect_are_errors_for_grpc() {
+    for is_redirect in [false, true] {
+        let mut cluster = cluster_with_routes("HTTP");
+        let [.., Fact::IstioGateway(gateway), Fact::VirtualService(routes)] = &mut cluster.facts[..] else { panic!() };
+        let (mode, demand) = (ServerTlsMode::Passthrough, tracer_istio::mesh::facts::TlsDemand::Usual);
+        gateway.servers[0].tls =
+            is_redirect.then(|| ServerTls { mode, https_redirect: true, credentials: Vec::new(), demand });
+        routes.http[0].response = (!is_redirect).then_some(200);
+        let mut lab = Lab::new(cluster);
+        let mut conn = open(&mut lab, outsider(1), &payloads::http("shop.example"));
+        answer(&mut lab, &mut conn, own_answer(500, None), true);
+        for event in &mut lab.wire.events {
+            if let SocketChange::Answered(Answer { error: Some(AnswerError::Response { grpc_status, .. }), .. }) =
+                &mut event.change
+            {
+                *grpc_status = Some(2);
+            }
         }
+        let records = lab.records_of(&[GATEWAY]);
+        assert_eq!(names(flows(&records)[0]), "answered-by-route", "{records:#?}");
     }
-    let records = lab.records_of(&[GATEWAY]);
-    assert_eq!(names(flows(&records)[0]), "answered-by-route", "{records:#?}");
 }
 
 #[test]

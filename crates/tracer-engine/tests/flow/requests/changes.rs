@@ -6,7 +6,9 @@ use crate::lab::{Cluster, endpoint, flows};
 use crate::wire::{Connection, Sender, payloads};
 use std::time::Duration;
 use tracer_engine::record::FlowRecord;
-use tracer_engine::socket::{Dialogue, Payload, Protocol, ResponseBody};
+use tracer_engine::socket::{
+    Answer, AnswerError, Dialogue, Direction, HttpResponse, Payload, Protocol, ResponseBody, SocketChange,
+};
 use tracer_istio::fix::RestartMethod;
 use tracer_istio::mesh::facts::MtlsMode;
 use tracer_istio::verdict::{Cause, Reason};
@@ -89,6 +91,24 @@ fn a_kept_alive_connection_keeps_its_502_under_registry_only() {
     let failure =
         scrape_after_the_fix(with_wildcard_listener().registry_only(), &Payload::HttpResponse(head), 20 * SECOND);
     assert_eq!(codes(&failure), (Some(Reason::NoVirtualHost), Some(Cause::ConnectionTooOld)));
+}
+
+#[test]
+fn grpc_gets_the_502_of_registry_only_as_unavailable() {
+    let mut scene = Scene::of(with_wildcard_listener().registry_only());
+    let mut app = scene.lab.connect_captured(CLIENT, POD_PORT);
+    scene.lab.wire.send(&mut app, Sender::Client, &payloads::http(POD_PORT));
+    let head = HttpResponse {
+        status: 503,
+        upstream_service_time: Some(false),
+        envoy: true,
+        empty_body: Some(true),
+        body: None,
+    };
+    let error = Some(AnswerError::Response { head, grpc_status: Some(14) });
+    let answer = Answer { direction: Direction::Received, error, waited: None, open_requests: 1, is_first: false };
+    scene.emit(app.client, SocketChange::Answered(answer));
+    assert_eq!(codes(&scene.only_failure(&[CLIENT])).0, Some(Reason::NoVirtualHost));
 }
 
 #[test]
