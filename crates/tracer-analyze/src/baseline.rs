@@ -27,8 +27,8 @@ pub(crate) struct Baseline {
     pub(crate) findings: HashMap<String, Severity>,
     /// Each workload with the hosts that it surely calls.
     pub(crate) hosts: HashSet<(String, String)>,
-    /// The revisions of Istio that are assumed to exist.
-    pub(crate) revisions: BTreeSet<Name>,
+    /// The namespaces that ask for an assumed revision of Istio, with that revision. A pod's label has no namespace.
+    pub(crate) revisions: BTreeSet<(Name, Name)>,
     pub(crate) gaps: Vec<(Gap, GapReach)>,
     /// The kind and the id of each gap of the call that is being simulated.
     pub(crate) gaps_of_call: Vec<(GapKind, String)>,

@@ -348,14 +348,21 @@ fn assume_revisions(index: &mut Index, workloads: &[Value], report: &mut Analysi
     let of_namespaces = index.keys(Kind::Namespace).into_iter().filter_map(|key| {
         let labels = &index.namespace(&key.name)?.labels;
         let is_default = labels.get("istio-injection").is_some_and(|value| value == "enabled");
-        if is_default { Some("default".into()) } else { labels.get("istio.io/rev").cloned() }
+        let revision = if is_default { "default".into() } else { labels.get("istio.io/rev")?.clone() };
+        Some((key.name, revision))
     });
     let of_pods = workloads.iter().filter_map(|own| {
-        own.pointer(derive::find_template_pointer(own)?)?["metadata"]["labels"]["istio.io/rev"].as_str().map(Name::from)
+        let revision =
+            own.pointer(derive::find_template_pointer(own)?)?["metadata"]["labels"]["istio.io/rev"].as_str()?;
+        Some(("".into(), revision.into()))
     });
-    let mut named: BTreeSet<Name> = of_namespaces.chain(of_pods).filter(|name| !name.is_empty()).collect();
-    let uses_default = named.remove("default");
-    let revisions = report.base.as_ref().map_or(named, |base| base.revisions.clone());
+    let asked: BTreeSet<(Name, Name)> = of_namespaces.chain(of_pods).filter(|(_, name)| !name.is_empty()).collect();
+    let known = report.base.as_ref().map_or(&asked, |base| &base.revisions);
+    let mut revisions: BTreeSet<Name> = known.iter().map(|(_, name)| name.clone()).collect();
+    // Both renders have the same mesh, unless a namespace moves to the default revision.
+    let namespaces: HashSet<_> = known.iter().map(|(namespace, _)| namespace).collect();
+    let uses_default = revisions.remove("default")
+        || asked.iter().any(|(namespace, name)| name == "default" && namespaces.contains(namespace));
     for name in revisions.iter().take(MAX_REVISIONS) {
         if uses_default || revisions.len() > 1 {
             assume_istiod(index, name);
@@ -367,7 +374,7 @@ fn assume_revisions(index: &mut Index, workloads: &[Value], report: &mut Analysi
     }
     let names: Vec<String> = revisions.iter().take(MAX_REVISIONS).map(ToString::to_string).collect();
     if let Some(seen) = &mut report.seen {
-        seen.revisions = revisions;
+        seen.revisions = asked;
     }
     (!names.is_empty()).then(|| format!("the revision {}", list_names(names.iter())))
 }

@@ -140,10 +140,17 @@ fn find_switched_tls<'o>(changes: &[ObjectDifference<'o>], begins: bool) -> Vec<
     let services = changes.iter().filter(|change| matches!(change.object.kind(), "Service" | "ServiceEntry"));
     let services: HashMap<_, _> = services.map(|own| ((own.object.namespace(), own.object.name()), own)).collect();
     let is_switched = |target @ (namespace, name, port): (&str, &str, &str)| {
-        let has_port = |service: &SourceObject| {
-            port.is_empty() || items(&service.value["spec"]["ports"]).any(|own| own["name"] == port)
+        let is_in_both = |own: &&ObjectDifference<'_>| {
+            let [Some(old), Some(new)] = own.list_versions() else { return false };
+            let [old, new] = [old, new].map(|service| &service.value["spec"]["ports"]);
+            let named = items(if begins { new } else { old }).find(|own| own["name"] == port);
+            // A renamed port keeps its number or its target.
+            named.is_none_or(|named| {
+                let fields =
+                    ["name", "port", "number", "targetPort"].into_iter().filter(|field| !named[field].is_null());
+                items(if begins { old } else { new }).any(|own| fields.clone().any(|field| own[field] == named[field]))
+            })
         };
-        let is_in_both = |own: &&ObjectDifference<'_>| own.list_versions().iter().all(|one| one.is_some_and(has_port));
         !kept.contains(&target) && services.get(&(namespace, name)).is_none_or(is_in_both)
     };
     list_policies(begins)

@@ -279,6 +279,12 @@ fn what_no_call_can_try_is_a_gap() {
     let second_port = "sectionName: http} => sectionName: http}, {group: '', kind: Service, name: web, sectionName: b}";
     assert!(is_gap(&edit(&base, &format!("{one_port}; {new_port}")), second_port));
     assert!(is_gap(&base, one_port) && !is_gap(&edit(&base, one_port), &format!("{new_port}; {second_port}")));
+    let secured = format!(
+        "name: http, port: 80, => name: https, port: 80,; {}",
+        policy.replace("web}", "web, sectionName: https}")
+    );
+    assert!(is_gap(PLATFORM, &secured));
+    assert!(is_gap(&edit(PLATFORM, &secured), "name: https, => name: http,; -BackendTLSPolicy shop/tls"));
     let own = policy.replace("shop/tls", "shop/own").replace("web}", "web, sectionName: http}");
     assert!(is_gap(&edit(&base, &own.replace("a.example", "b.example")), "-BackendTLSPolicy shop/own"));
     assert!(is_gap(&edit(PLATFORM, open), "LoadBalancer => ClusterIP"));

@@ -277,6 +277,13 @@ fn a_policy_of_one_assumed_revision_does_not_count_for_another() {
     let default = SHOP.to_owned() + policy;
     let blue = default.replace("istio-injection: enabled", "istio.io/rev: blue");
     compare(&blue, &default).expect(1, &["gap (unsimulated-field)"], &[]);
+    let tools = "---\n{apiVersion: v1, kind: Namespace, metadata: {name: tools, labels: {istio-injection: enabled}}}\n";
+    let routes =
+        blue.clone() + &virtual_service(TO_WEB).replace("metadata: {", "metadata: {labels: {istio.io/rev: blue}, ");
+    compare(&routes, &(routes.clone() + tools)).expect(0, &[], &["gap"]);
+    let of_default = SHOP.to_owned() + &policy.replace("blue", "default") + &others[0];
+    let moved = of_default.replace("istio-injection: enabled", "istio.io/rev: blue");
+    compare(&of_default, &moved).expect(1, &["gap (unsimulated-field)"], &[]);
 }
 
 #[test]
