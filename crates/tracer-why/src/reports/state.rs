@@ -214,7 +214,10 @@ pub(crate) fn is_lasting_failure(problem: &Problem) -> bool {
         || problem.traffic == Traffic::Scrape.code()
             && (origin_of(problem) == Origin::Runtime || has_trait(problem, ReasonTrait::DepartedPod));
     let is_brief_probe = is_of_restart && problem.examples.iter().all(is_brief);
-    problem.state == ProblemState::Failing && !is_brief_probe
+    // A probe's connection can time out minutes after its pod has ended.
+    let is_last_probe =
+        problem.traffic == Traffic::Probe.code() && reason_of(problem) == Some(Reason::ServerTerminating);
+    problem.state == ProblemState::Failing && !is_brief_probe && !is_last_probe
 }
 
 /// Returns whether the requests that succeeded after a problem can differ from the failed ones, for example in their path.

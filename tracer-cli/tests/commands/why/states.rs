@@ -156,6 +156,16 @@ fn probes_count_only_if_they_keep_failing_at_one_pod() {
 }
 
 #[test]
+fn the_late_probes_of_a_deleted_pod_do_not_count() {
+    let ask = |traffic| {
+        let late = Flow { traffic, server: "shop/db-0", reason: Some("server-terminating"), ..STARTING };
+        stdout(&why_at_end(journal(&[flows(&ROUTED, &[1]), flows(&late, &[5, 90])].concat()).path(), &["shop/cart"]))
+    };
+    assert!(ask("probe").contains("no problems"));
+    assert!(ask("scrape").contains("but other traffic fails"));
+}
+
+#[test]
 fn an_unused_connection_is_no_problem() {
     let unused = Flow { class: "undetermined", reason: Some("no-payload"), cause: None, ..REJECTED };
     assert_eq!(states(&ask(&[flows(&unused, &[1])], &[])), [""; 0]);
