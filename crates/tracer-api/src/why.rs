@@ -48,7 +48,7 @@ pub struct WhyAnswer {
     pub hidden: u64,
     /// The number of failed requests that are left out for the same reason.
     pub hidden_requests: u64,
-    /// The number of left-out problems that are still failing, without probes and scrapes that have failed only briefly.
+    /// The number of left-out problems that are still failing, without brief failures of probes and scrapes, and probes of deleted pods.
     pub hidden_failing: u64,
     /// The problems in the order of `causes`, each cause before the failures that it explains.
     pub troubles: Vec<Problem>,
