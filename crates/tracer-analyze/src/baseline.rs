@@ -27,7 +27,7 @@ pub(crate) struct Baseline {
     pub(crate) findings: HashMap<String, Severity>,
     /// Each workload with the hosts that it surely calls.
     pub(crate) hosts: HashSet<(String, String)>,
-    /// The namespaces that ask for an assumed revision of Istio, with that revision. A pod's label has no namespace.
+    /// Each assumed revision of Istio, after a namespace that asks for it or whose pods do.
     pub(crate) revisions: BTreeSet<(Name, Name)>,
     pub(crate) gaps: Vec<(Gap, GapReach)>,
     /// The kind and the id of each gap of the call that is being simulated.

@@ -122,7 +122,7 @@ pub(crate) fn deploy(
     report.has_control_plane = index.has_control_plane();
     if !has_mesh {
         report.doubts_strict = objects.iter().any(|object| object.fact_kind() == Some(Kind::VirtualService));
-        assume_mesh(index, replaced.iter().map(|(namespace, _)| namespace).collect(), &workloads, istio, report);
+        assume_mesh(index, replaced.iter().map(|(namespace, _)| namespace).collect(), objects, istio, report);
         let gateways = assume_gateways(index, &workloads, report);
         workloads.extend(gateways);
     }
@@ -279,7 +279,7 @@ fn merge_with_mesh(index: &Index, mut delta: Delta) -> Delta {
 fn assume_mesh(
     index: &mut Index,
     namespaces: BTreeSet<&Name>,
-    workloads: &[Value],
+    objects: &[SourceObject],
     istio: &IstioInstallation,
     report: &mut AnalysisReport,
 ) {
@@ -288,7 +288,7 @@ fn assume_mesh(
     if !index.has_control_plane() {
         assume_istiod(index, "default");
         assumed.push("Istio's default settings".to_owned());
-        assumed.extend(assume_revisions(index, workloads, report));
+        assumed.extend(assume_revisions(index, objects, report));
     }
     let root = index.mesh_config(None).root_namespace.clone();
     let assumes_strict =
@@ -344,25 +344,26 @@ fn assume_istiod(index: &mut Index, revision: &str) {
 
 /// Adds the revisions that namespaces and pods ask for. If all ask for the same, it is another name of the assumed istiod.
 /// A revision that only the new render of a comparison names may be a mistake, so it stays unknown.
-fn assume_revisions(index: &mut Index, workloads: &[Value], report: &mut AnalysisReport) -> Option<String> {
+fn assume_revisions(index: &mut Index, objects: &[SourceObject], report: &mut AnalysisReport) -> Option<String> {
     let of_namespaces = index.keys(Kind::Namespace).into_iter().filter_map(|key| {
         let labels = &index.namespace(&key.name)?.labels;
         let is_default = labels.get("istio-injection").is_some_and(|value| value == "enabled");
         let revision = if is_default { "default".into() } else { labels.get("istio.io/rev")?.clone() };
         Some((key.name, revision))
     });
-    let of_pods = workloads.iter().filter_map(|own| {
-        let revision =
-            own.pointer(derive::find_template_pointer(own)?)?["metadata"]["labels"]["istio.io/rev"].as_str()?;
-        Some(("".into(), revision.into()))
+    let find_revision = |own: &Value| own["metadata"]["labels"]["istio.io/rev"].as_str().map(Name::from);
+    let of_pods = objects.iter().filter_map(|own| {
+        Some((own.namespace().into(), find_revision(own.value.pointer(derive::find_template_pointer(&own.value)?)?)?))
     });
     let asked: BTreeSet<(Name, Name)> = of_namespaces.chain(of_pods).filter(|(_, name)| !name.is_empty()).collect();
     let known = report.base.as_ref().map_or(&asked, |base| &base.revisions);
     let mut revisions: BTreeSet<Name> = known.iter().map(|(_, name)| name.clone()).collect();
-    // Both renders have the same mesh, unless a namespace moves to the default revision.
-    let namespaces: HashSet<_> = known.iter().map(|(namespace, _)| namespace).collect();
+    // Both renders have the same mesh, unless the default revision gets a namespace that has to do with another.
+    let labelled = objects.iter().filter(|own| find_revision(&own.value).is_some()).map(SourceObject::namespace);
+    let namespaces: HashSet<_> = known.iter().map(|(namespace, _)| namespace.as_str()).chain(labelled).collect();
+    let is_global = namespaces.contains(index.mesh_config(None).root_namespace.as_str());
     let uses_default = revisions.remove("default")
-        || asked.iter().any(|(namespace, name)| name == "default" && namespaces.contains(namespace));
+        || asked.iter().any(|(namespace, name)| name == "default" && (is_global || namespaces.contains(&**namespace)));
     for name in revisions.iter().take(MAX_REVISIONS) {
         if uses_default || revisions.len() > 1 {
             assume_istiod(index, name);

@@ -281,6 +281,10 @@ fn a_policy_of_one_assumed_revision_does_not_count_for_another() {
     let routes =
         blue.clone() + &virtual_service(TO_WEB).replace("metadata: {", "metadata: {labels: {istio.io/rev: blue}, ");
     compare(&routes, &(routes.clone() + tools)).expect(0, &[], &["gap"]);
+    let plain = default.replace("istio-injection: enabled", "");
+    let of_pods = plain.replace("labels: {app:", "labels: {istio.io/rev: blue, app:");
+    compare(&of_pods, &default).expect(1, &["gap (unsimulated-field)"], &[]);
+    compare(&(plain + &others[0]), &(default + &others[0])).expect(1, &["gap (unsimulated-field)"], &[]);
     let of_default = SHOP.to_owned() + &policy.replace("blue", "default") + &others[0];
     let moved = of_default.replace("istio-injection: enabled", "istio.io/rev: blue");
     compare(&of_default, &moved).expect(1, &["gap (unsimulated-field)"], &[]);
