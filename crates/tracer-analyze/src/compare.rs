@@ -6,8 +6,10 @@
 //! | `calls` | the effect on a derived call |
 //! | `services` | the effect on the unknown clients of a Service |
 //! | `unverified` | the changed values that no simulation can try |
+//! | `backend_tls` | those of them that decide the TLS of a port |
 //! | `gaps` | which gaps bear on the change |
 
+mod backend_tls;
 mod calls;
 mod changes;
 mod gaps;
@@ -86,6 +88,7 @@ pub(crate) fn judge(
     let indexes = [&base.index, &new.index];
     let (reach, losses) = (ChangeReach::new(changes, indexes), find_access_losses(&base.index, &new.index, NOW));
     let (charts, servers) = ([&base.chart, &new.chart], ServerComparison::new(indexes, NOW));
+    let unverified = unverified::find_gaps(changes, charts, &servers);
     let ports = ServiceJudge { indexes, charts, reach: &reach, servers }.find_lost_ports(&losses);
     let pairs = pair_calls(&base.seen, &new.seen);
     let judged = judge_calls(&pairs, [&mut base.index, &mut new.index], &reach, &losses);
@@ -93,7 +96,7 @@ pub(crate) fn judge(
     let is_empty = pairs.is_empty() && calls.is_empty() && findings.is_empty() && !changes.is_empty();
     let mut coverage = Coverage::new(is_empty.then(|| Gap::new(GapKind::NoEvidence, "the manifests imply no call")));
     gaps::add_gaps([&base.seen, &new.seen], &judged, &reach, &mut coverage);
-    coverage.extend(unverified::find_gaps(changes));
+    coverage.extend(unverified);
     coverage.extend(describe_unknown(&calls, &findings));
     coverage.extend(describe_other_losses(&losses, &ports));
     for note in analysis.coverage.notes() {

@@ -1,34 +1,32 @@
 //! The changed values that no simulation can try. They are compared across renames within a namespace.
 
-use super::changes::{ObjectDifference, only_gains_items};
-use crate::chart::{describe_object, items, text};
+use super::backend_tls::find_changed_tls;
+use super::changes::ObjectDifference;
+use crate::chart::{Chart, describe_object, items, text};
 use crate::subject::name_object;
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use tracer_api::Gap;
 use tracer_istio::gap::GapKind;
-use tracer_istio::impact::ObjectAction;
+use tracer_istio::impact::{ObjectAction, ServerComparison};
+use tracer_istio::mesh::facts::ObjectKey;
 use tracer_objects::SourceObject;
 
-/// Each kind with the pointer of a parent or list of parents, the field with their subjects, and the compared fields.
-const UNVERIFIED: [(&str, [&str; 2], &[&str]); 2] = [
-    (
-        "RequestAuthentication",
-        ["/spec/jwtRules", "issuer"],
-        &["jwksUri", "forwardOriginalToken", "outputClaimToHeaders", "outputPayloadToHeader"],
-    ),
-    ("BackendTLSPolicy", ["/spec", "targetRefs"], &["validation"]),
-];
+const FORWARDS: &str = "forwardOriginalToken";
 
-/// Returns the parents by each of their subjects, which has the namespace.
-fn list_parents<'o>(object: Option<&'o SourceObject>, [pointer, field]: [&str; 2]) -> BTreeMap<String, Vec<&'o Value>> {
-    let (mut all, Some(object)) = (BTreeMap::<_, Vec<_>>::new(), object) else { return BTreeMap::new() };
-    let found = object.value.pointer(pointer).into_iter();
-    for parent in found.flat_map(|parent| items(parent).chain([parent])).filter(|parent| parent.is_object()) {
-        let subjects = &parent[field];
-        for subject in items(subjects).chain([subjects]).filter(|subject| !subject.is_array()) {
-            all.entry(format!("{} {subject}", object.namespace())).or_default().push(parent);
-        }
+/// The fields of a rule for tokens that give the application something to read.
+const OUTPUTS: [&str; 3] = [FORWARDS, "outputClaimToHeaders", "outputPayloadToHeader"];
+
+/// The compared fields of a rule for tokens.
+const FIELDS: [&str; 4] = ["jwksUri", OUTPUTS[0], OUTPUTS[1], OUTPUTS[2]];
+
+/// The rules of a RequestAuthentication by their namespace and issuer.
+type IssuerRules<'o> = BTreeMap<(&'o str, &'o str), Vec<&'o Value>>;
+
+fn list_rules(policy: Option<&SourceObject>) -> IssuerRules<'_> {
+    let (mut all, Some(policy)) = (BTreeMap::<_, Vec<_>>::new(), policy) else { return BTreeMap::new() };
+    for rule in items(&policy.value["spec"]["jwtRules"]) {
+        all.entry((policy.namespace(), text(&rule["issuer"]))).or_default().push(rule);
     }
     all
 }
@@ -39,13 +37,16 @@ impl<'o> ObjectDifference<'o> {
     }
 }
 
-pub(super) fn find_gaps(changes: &[ObjectDifference<'_>]) -> Vec<Gap> {
+pub(super) fn find_gaps(
+    changes: &[ObjectDifference<'_>],
+    charts: [&Chart<'_>; 2],
+    servers: &ServerComparison<'_>,
+) -> Vec<Gap> {
     let mut found: Vec<_> =
         changes.iter().filter_map(|change| find_lost_exposure(change).or_else(|| find_lost_ambient(change))).collect();
-    for (kind, place, fields) in UNVERIFIED {
-        found.extend(find_lost_fields(changes.iter().filter(|change| change.object.kind() == kind), place, fields));
-    }
-    found.extend([true, false].into_iter().flat_map(|begins| find_switched_tls(changes, begins)));
+    found.extend(find_changed_tls(charts));
+    found.extend(find_lost_fields(changes));
+    found.extend(servers.list_token_policies().iter().flat_map(|policies| find_lost_outputs(charts, policies)));
     let mut listed = HashSet::new();
     found.retain(|(object, field)| listed.insert((name_object(object), *field)));
     let describe = |(object, field)| {
@@ -55,59 +56,88 @@ pub(super) fn find_gaps(changes: &[ObjectDifference<'_>]) -> Vec<Gap> {
     found.into_iter().map(describe).collect()
 }
 
-/// Compares each former parent with a new one for the same subject and workloads. Without such a one, the object may be
-/// split or merged, so each of its possible heirs must keep the fields.
-fn find_lost_fields<'c, 'o: 'c>(
-    changes: impl Iterator<Item = &'c ObjectDifference<'o>>,
-    place: [&'static str; 2],
-    fields: &[&'static str],
-) -> Vec<(&'o SourceObject, &'static str)> {
-    let all: Vec<_> = changes.map(|own| (own, own.list_versions().map(|one| list_parents(one, place)))).collect();
+/// Compares each former rule for tokens with a new one for the same issuer and workloads. Without such a one, the object
+/// may be split or merged, so each of its possible heirs must keep the fields.
+fn find_lost_fields<'o>(changes: &[ObjectDifference<'o>]) -> Vec<(&'o SourceObject, &'static str)> {
+    let changes = changes.iter().filter(|change| change.object.kind() == "RequestAuthentication");
+    let all: Vec<_> = changes.map(|own| (own, own.list_versions().map(list_rules))).collect();
     let get_scope = |object: &SourceObject| {
         ["selector", "targetRef", "targetRefs"].map(|field| object.value["spec"][field].to_string())
     };
-    // `heirs` has one object for each set of values, and knows whether the subject is new for it.
+    // `heirs` has one object for each set of values, and knows whether the issuer is new for it.
     let (mut twins, mut heirs) = (HashMap::<_, Vec<_>>::new(), HashMap::<_, BTreeMap<_, _>>::new());
     for (change, [old, new]) in &all {
-        for (subject, parents) in new {
-            let values = parents.iter().flat_map(|parent| fields.iter().map(|field| parent[field].to_string()));
-            let key = (!old.contains_key(subject), values.collect::<Vec<_>>());
+        for (issuer, rules) in new {
+            let values = rules.iter().flat_map(|rule| FIELDS.iter().map(|field| rule[field].to_string()));
+            let key = (!old.contains_key(issuer), values.collect::<Vec<_>>());
             if key.0 || change.former.is_some_and(|former| get_scope(former) != get_scope(change.object)) {
-                heirs.entry(subject).or_default().entry(key).or_insert((change.object, parents));
+                heirs.entry(issuer).or_default().entry(key).or_insert((change.object, rules));
             }
-            twins.entry((subject, get_scope(change.object))).or_default().push((change.object, parents));
+            twins.entry((issuer, get_scope(change.object))).or_default().push((change.object, rules));
         }
     }
-    let find_in_change = |(change, [old, new]): &(&ObjectDifference<'o>, [BTreeMap<String, Vec<&'o Value>>; 2])| {
+    let find_in_change = |(change, [old, new]): &(&ObjectDifference<'o>, [IssuerRules<'o>; 2])| {
         let scope = get_scope(change.list_versions()[0]?);
-        let has_gained = new.keys().any(|subject| !old.contains_key(subject));
-        old.iter().find_map(|(subject, parents)| {
+        let has_gained = new.keys().any(|issuer| !old.contains_key(issuer));
+        old.iter().find_map(|(issuer, rules)| {
             let find_loss = |&(heir, kept): &(&'o SourceObject, &Vec<&Value>)| {
-                let find_lost = |parent| kept.iter().map(|new| find_lost_field(fields, parent, new)).min()?;
-                Some((heir, parents.iter().copied().find_map(find_lost)?))
+                let find_lost = |rule| kept.iter().map(|new| find_lost_field(&FIELDS, rule, new)).min()?;
+                Some((heir, rules.iter().copied().find_map(find_lost)?))
             };
-            let own = new.get(subject).map(|kept| (change.object, kept));
+            let own = new.get(issuer).map(|kept| (change.object, kept));
             if own.is_some() && get_scope(change.object) == scope {
                 return own.as_ref().and_then(find_loss);
             }
-            if let Some(twins) = twins.get(&(subject, scope.clone())) {
+            if let Some(twins) = twins.get(&(issuer, scope.clone())) {
                 return twins.iter().map(find_loss).collect::<Option<Vec<_>>>()?.pop();
             }
-            if own.is_none() && has_gained && !heirs.get(subject).is_some_and(|all| all.keys().any(|key| key.0)) {
-                return Some((change.object, place[1]));
+            if own.is_none() && has_gained && !heirs.get(issuer).is_some_and(|all| all.keys().any(|key| key.0)) {
+                return Some((change.object, "issuer"));
             }
-            let others = heirs.get(subject)?.iter().filter(|((is_new, _), _)| *is_new || own.is_none());
+            let others = heirs.get(issuer)?.iter().filter(|((is_new, _), _)| *is_new || own.is_none());
             own.iter().chain(others.map(|(_, heir)| heir)).find_map(find_loss)
         })
     };
     all.iter().filter_map(find_in_change).collect()
 }
 
+/// Returns what an application no longer gets, because a RequestAuthentication no longer applies to its workload.
+fn find_lost_outputs<'o>(
+    charts: [&Chart<'o>; 2],
+    policies: &[Vec<&ObjectKey>; 2],
+) -> Vec<(&'o SourceObject, &'static str)> {
+    let find = |side: usize, key: &ObjectKey| {
+        let at = charts[side].find("RequestAuthentication", &key.namespace, &key.name)?;
+        Some(&charts[side].objects[at])
+    };
+    let get_rules = |policy: &'o SourceObject| items(&policy.value["spec"]["jwtRules"]);
+    let mut heirs = HashMap::<_, Vec<_>>::new();
+    for rule in policies[1].iter().filter_map(|key| find(1, key)).flat_map(get_rules) {
+        heirs.entry(text(&rule["issuer"])).or_default().push(rule);
+    }
+    let find_lost = |rule: &Value| {
+        let heirs = heirs.get(text(&rule["issuer"])).map_or(&[][..], Vec::as_slice);
+        OUTPUTS.into_iter().find(|field| {
+            // Without any rule, a proxy passes the token on, and sets no header.
+            let is_lost_in = |heir| find_lost_field(&[field], rule, heir).is_some();
+            is_lost_in(&Value::Null)
+                && heirs.iter().all(|heir| is_lost_in(heir))
+                && (*field != FORWARDS || !policies[1].is_empty())
+        })
+    };
+    let kept: HashSet<_> = policies[1].iter().collect();
+    let left = policies[0].iter().filter(|key| !kept.contains(key)).filter_map(|key| find(0, key));
+    left.filter_map(|policy| Some((policy, get_rules(policy).find_map(find_lost)?))).collect()
+}
+
 fn find_lost_field(fields: &[&'static str], old: &Value, new: &Value) -> Option<&'static str> {
     fields.iter().copied().find(|field| {
         let value = &old[field];
+        let kept: HashSet<_> = items(&new[field]).collect();
+        let is_kept =
+            if value.is_array() { items(value).all(|item| kept.contains(item)) } else { *value == new[field] };
         // Without a `jwksUri`, istiod discovers the keys.
-        (*field == "jwksUri" || !value.is_null() && *value != false) && !only_gains_items(value, &new[field])
+        (*field == "jwksUri" || !value.is_null() && *value != false) && !is_kept
     })
 }
 
@@ -124,37 +154,4 @@ fn find_lost_ambient<'o>(change: &ObjectDifference<'o>) -> Option<(&'o SourceObj
     let [was, is] =
         [change.former?, change.object].map(|own| text(&own.value["data"]["mesh"]).contains("ISTIO_META_ENABLE_HBONE"));
     (was && !is).then_some((change.object, "the profile ambient"))
-}
-
-/// Returns the BackendTLSPolicies that begin or cease to apply to a Service or port, unless the change adds or removes that.
-fn find_switched_tls<'o>(changes: &[ObjectDifference<'o>], begins: bool) -> Vec<(&'o SourceObject, &'static str)> {
-    let list_targets = |policy: &'o SourceObject| {
-        let targets = items(&policy.value["spec"]["targetRefs"]);
-        targets.map(|target| (policy.namespace(), text(&target["name"]), text(&target["sectionName"])))
-    };
-    let list_policies = |is_new: bool| {
-        let policies = changes.iter().filter(|change| change.object.kind() == "BackendTLSPolicy");
-        policies.filter_map(move |change| change.list_versions()[usize::from(is_new)])
-    };
-    let kept: HashSet<_> = list_policies(!begins).flat_map(list_targets).collect();
-    let services = changes.iter().filter(|change| matches!(change.object.kind(), "Service" | "ServiceEntry"));
-    let services: HashMap<_, _> = services.map(|own| ((own.object.namespace(), own.object.name()), own)).collect();
-    let is_switched = |target @ (namespace, name, port): (&str, &str, &str)| {
-        let is_in_both = |own: &&ObjectDifference<'_>| {
-            let [Some(old), Some(new)] = own.list_versions() else { return false };
-            let [old, new] = [old, new].map(|service| &service.value["spec"]["ports"]);
-            let named = items(if begins { new } else { old }).find(|own| own["name"] == port);
-            // A renamed port keeps its number or its target.
-            named.is_none_or(|named| {
-                let fields =
-                    ["name", "port", "number", "targetPort"].into_iter().filter(|field| !named[field].is_null());
-                items(if begins { old } else { new }).any(|own| fields.clone().any(|field| own[field] == named[field]))
-            })
-        };
-        !kept.contains(&target) && services.get(&(namespace, name)).is_none_or(is_in_both)
-    };
-    list_policies(begins)
-        .filter(|policy| list_targets(policy).any(is_switched))
-        .map(|own| (own, "targetRefs"))
-        .collect()
 }

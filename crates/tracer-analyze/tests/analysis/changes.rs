@@ -278,7 +278,8 @@ fn what_no_call_can_try_is_a_gap() {
         ("name: web}] => name: web, sectionName: http}]", "8080}]}\nService => 8080}, {name: b, port: 81}]}\nService");
     let second_port = "sectionName: http} => sectionName: http}, {group: '', kind: Service, name: web, sectionName: b}";
     assert!(is_gap(&edit(&base, &format!("{one_port}; {new_port}")), second_port));
-    assert!(is_gap(&base, one_port) && !is_gap(&edit(&base, one_port), &format!("{new_port}; {second_port}")));
+    assert!(is_gap(&edit(&base, new_port), one_port));
+    assert!(!is_gap(&edit(&base, one_port), &format!("{new_port}; {second_port}")));
     let secured = format!(
         "name: http, port: 80, => name: https, port: 80,; {}",
         policy.replace("web}", "web, sectionName: https}")
@@ -288,6 +289,49 @@ fn what_no_call_can_try_is_a_gap() {
     let own = policy.replace("shop/tls", "shop/own").replace("web}", "web, sectionName: http}");
     assert!(is_gap(&edit(&base, &own.replace("a.example", "b.example")), "-BackendTLSPolicy shop/own"));
     assert!(is_gap(&edit(PLATFORM, open), "LoadBalancer => ClusterIP"));
+}
+
+#[test]
+fn the_tls_of_a_port_is_followed_through_renames() {
+    let policy = |port: &str| {
+        let target = format!("{{group: '', kind: Service, name: web, sectionName: {port}}}");
+        let validation = "{hostname: a.example, wellKnownCACertificates: System}";
+        format!("+BackendTLSPolicy shop/tls {{targetRefs: [{target}], validation: {validation}}}")
+    };
+    let [http, web] = ["http", "http-web"].map(|port| edit(PLATFORM, &policy(port)));
+    let (rename, follow) = ("name: http, port: 80, => name: http-web, port: 80,", "Name: http} => Name: http-web}");
+    let add = "8080}]}\nService => 8080}, {name: https, port: 443, targetPort: 8080}]}\nService";
+    let (elsewhere, of_service) =
+        (edit(&http, "name: web, sec => name: far, sec"), "a port's name in Service shop/web");
+    let far = "+Service shop/far {selector: {app: web}, ports: [{name: http, port: 80}]}";
+    let alias = "+Service shop/far {type: ExternalName, externalName: far.test}";
+    let [of_targets, of_validation] =
+        ["targetRefs", "validation"].map(|own| format!("{own} in BackendTLSPolicy shop/tls"));
+    for (base, edits, expected) in [
+        (&*http, rename.to_owned(), of_service),
+        (&web, rename.to_owned(), of_service),
+        (&http, format!("{rename}; {follow}"), ""),
+        (&http, format!("{rename}; {follow}; a.example => b.example"), &of_validation),
+        (&http, follow.to_owned(), &of_targets),
+        (&http, "name: http, port: 80, => name: http-web, port: 81,".to_owned(), of_service),
+        (&http, ", sectionName: http => ".to_owned(), ""),
+        (PLATFORM, format!("{add}; {}", policy("https")), ""),
+        (&elsewhere, "shop/tls => shop/new".to_owned(), ""),
+        (&elsewhere, follow.to_owned(), &of_targets),
+        (&elsewhere, far.to_owned(), ""),
+        (&elsewhere, format!("{far}; a.example => b.example"), &of_validation),
+        (&edit(&elsewhere, far), "shop/far => shop/next; name: far => name: next".to_owned(), ""),
+        (
+            &edit(&elsewhere, far),
+            "shop/far => shop/next; name: far => name: next; a.example => b.example".to_owned(),
+            &of_validation,
+        ),
+        (&edit(&elsewhere, alias), "a.example => b.example".to_owned(), &of_validation),
+    ] {
+        let gaps = compare(base, &edits).gaps;
+        let changed = gaps.iter().filter_map(|gap| gap.says.strip_prefix("the change of ")?.split(" is not").next());
+        assert_eq!(changed.collect::<String>(), expected, "{edits}");
+    }
 }
 
 #[test]
@@ -323,6 +367,50 @@ fn a_forwarded_token_is_followed_through_renames_splits_and_merges() {
     ] {
         let has_gap = compare(base, &edits).gaps.iter().any(|gap| gap.says.contains("forwardOriginalToken"));
         assert_eq!(has_gap, is_lost, "{edits}");
+    }
+}
+
+#[test]
+fn an_application_keeps_what_it_read_from_a_policy_that_no_longer_applies() {
+    let policy = |key: &str, labels: &str, more: &str| {
+        let rule = format!("issuer: me, jwksUri: 'https://me.example', {more}");
+        format!("+RequestAuthentication {key} {{selector: {{matchLabels: {{{labels}}}}}, jwtRules: [{{{rule}}}]}}")
+    };
+    let (token, header) = ("forwardOriginalToken: true", "outputPayloadToHeader: x-user");
+    let [one_claim, two_claims] = ["", "{header: x-a, claim: a}, "]
+        .map(|more| format!("outputClaimToHeaders: [{more}{{header: x-b, claim: b}}]"));
+    let (delete, relabel) = ("-RequestAuthentication shop/a", "} + tier: api => } + tier: back");
+    for (labels, output, other, edits, is_lost) in [
+        ("tier: api", token, Some(("shop/b", "")), delete, true),
+        ("tier: api", token, Some(("istio-system/b", "")), delete, true),
+        ("tier: api", token, Some(("shop/b", "")), relabel, true),
+        ("tier: api", token, Some(("shop/b", token)), delete, false),
+        ("tier: api", token, None, delete, false),
+        ("tier: none", token, Some(("shop/b", "")), delete, false),
+        ("tier: api", header, None, delete, true),
+        ("tier: api", header, None, relabel, true),
+        ("tier: api", header, Some(("shop/b", header)), delete, false),
+        ("tier: api", header, None, "shop/a { => shop/c {", false),
+        ("tier: api", "", Some(("shop/b", "")), delete, false),
+        ("tier: api", &one_claim, Some(("shop/b", &two_claims)), delete, false),
+        ("tier: api", &two_claims, Some(("shop/b", &one_claim)), delete, true),
+        ("app: cart", header, None, delete, false),
+        (
+            "tier: api",
+            header,
+            None,
+            "} + tier: api => } + tier: api, istio.io/dataplane-mode: ambient, sidecar.istio.io/inject: 'false'",
+            true,
+        ),
+    ] {
+        let other = other.map(|(key, more)| format!("; {}", policy(key, "", more))).unwrap_or_default();
+        let workload = "+Deployment shop/api {image: api, ports: [{containerPort: 8080}]} + tier: api";
+        let base = edit(PLATFORM, &format!("{workload}; {}{other}", policy("shop/a", labels, output)));
+        let gaps = compare(&base, edits).gaps;
+        let field = output.split(':').next().unwrap();
+        let expected = format!("the change of {field} in RequestAuthentication shop/a is not simulated");
+        let says: Vec<_> = gaps.into_iter().map(|gap| gap.says).filter(|says| says.starts_with("the change")).collect();
+        assert_eq!(says, Vec::from_iter(is_lost.then_some(expected)), "{labels}, {output}{other}: {edits}");
     }
 }
 

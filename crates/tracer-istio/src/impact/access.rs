@@ -62,9 +62,7 @@ pub fn find_access_losses(before: &Index, after: &Index, as_of: Ktime) -> Vec<Ac
             (PolicyDirection::Egress, of_sidecar.clone().filter(|_| matches!(*new.enrolment, Enrolment::Sidecar(_)))),
             (PolicyDirection::Egress, names.compare(scopes)),
         ];
-        let is_server = old.is_gateway()
-            || old.template.container_ports.as_ref().is_none_or(|ports| !ports.is_empty())
-            || before.services_with_endpoint(old.ips[0]).next().is_some();
+        let is_server = can_be_called(before, old);
         let found = found.into_iter().filter(|(direction, _)| is_server || *direction == PolicyDirection::Egress);
         losses.extend(found.filter_map(|(direction, found)| {
             found.map(|(is_total, policies)| AccessLoss { workload: workload.clone(), direction, is_total, policies })
@@ -72,6 +70,12 @@ pub fn find_access_losses(before: &Index, after: &Index, as_of: Ktime) -> Vec<Ac
     }
     losses.sort_by(|one, other| one.workload.cmp(&other.workload));
     losses
+}
+
+fn can_be_called(index: &Index, pod: &Pod) -> bool {
+    pod.is_gateway()
+        || pod.template.container_ports.as_ref().is_none_or(|ports| !ports.is_empty())
+        || index.services_with_endpoint(pod.ips[0]).next().is_some()
 }
 
 /// Returns the facts without the policies that [`find_access_losses`] compares. They come back when the result is dropped.

@@ -3,7 +3,8 @@
 
 use super::cover::covers_connections;
 use super::{
-    AccessLoss, ProxyPolicies, compare_proxy, decide_alone, find_own_policies, find_waypoint_policies, list_workloads,
+    AccessLoss, ProxyPolicies, can_be_called, compare_proxy, decide_alone, find_own_policies, find_waypoint_policies,
+    list_workloads,
 };
 use crate::impact::CallPrediction;
 use crate::impact::reach::STATUS_PORTS;
@@ -17,6 +18,7 @@ use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::waypoint::find_service_waypoint;
 use crate::net::{HBONE_PORT, Ktime, Name};
 use rustc_hash::FxHashMap as HashMap;
+use std::collections::BTreeSet;
 use std::mem::discriminant;
 
 /// The largest number of former servers with which a new one is compared.
@@ -79,6 +81,24 @@ impl<'i> ServerComparison<'i> {
             find_least_loss(former.chain(old.is_empty().then_some(None)), end)
         });
         losses.min_by_key(|loss| !loss.is_total)
+    }
+
+    /// Returns the RequestAuthentications on the way to a server in both states, for each server where they differ.
+    pub fn list_token_policies(&self) -> BTreeSet<[Vec<&'i ObjectKey>; 2]> {
+        let list = |side: usize, workload| {
+            let scope = ProxyScope::new(self.indexes[side], self.workloads[side].get(workload)?, self.as_of);
+            // ztunnel reads no token.
+            let own = find_own_policies(scope)
+                .1
+                .into_iter()
+                .filter(|_| !matches!(*scope.proxy.enrolment, Enrolment::Ambient(_)));
+            let all = own.chain(find_waypoint_policies(scope, None).1);
+            Some(all.map(|policy| &policy.key).collect())
+        };
+        let has_any = self.indexes[0].count_objects(Kind::RequestAuthentication) > 0;
+        let servers = self.workloads[0].iter().filter(|(_, pod)| has_any && can_be_called(self.indexes[0], pod));
+        let pairs = servers.filter_map(|(own, _)| Some([list(0, own)?, list(1, own)?]));
+        pairs.filter(|[old, new]| old != new).collect()
     }
 
     fn find_end<'e>(&'e self, side: usize, (pod, port): PortServer<'e>, hosts: &'e [Name]) -> CallEnd<'e> {

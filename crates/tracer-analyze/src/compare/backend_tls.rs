@@ -1,0 +1,93 @@
+//! The ports that gain or lose their BackendTLSPolicy, or get another validation. No simulation knows what the server speaks.
+
+use super::changes::only_gains_items;
+use crate::chart::{Chart, items, text};
+use serde_json::Value;
+use std::collections::{BTreeMap, HashMap};
+use tracer_objects::SourceObject;
+
+const KIND: &str = "BackendTLSPolicy";
+
+/// The policies of one Service by the name of their port, which is empty for all ports.
+type PortPolicies<'o> = BTreeMap<&'o str, Vec<&'o SourceObject>>;
+
+/// Returns the objects and fields that change the TLS of a port which both renders have.
+pub(super) fn find_changed_tls<'o>(charts: [&Chart<'o>; 2]) -> Vec<(&'o SourceObject, &'static str)> {
+    let find =
+        |side: usize, (kind, namespace, name)| Some(&charts[side].objects[charts[side].find(kind, namespace, name)?]);
+    let mut targets = BTreeMap::<_, [PortPolicies<'o>; 2]>::new();
+    for (side, chart) in charts.into_iter().enumerate() {
+        let named = chart.objects.iter().filter(|object| object.kind() == KIND);
+        for policy in named.filter_map(|object| find(side, (KIND, object.namespace(), object.name()))) {
+            for target in items(&policy.value["spec"]["targetRefs"]) {
+                let policies = targets.entry((text(&target["kind"]), policy.namespace(), text(&target["name"])));
+                policies.or_default()[side].entry(text(&target["sectionName"])).or_default().push(policy);
+            }
+        }
+    }
+    let find_versions = |policy: &'o SourceObject| {
+        let key = (KIND, policy.namespace(), policy.name());
+        find(0, key).zip(find(1, key))
+    };
+    let is_unchanged = |policy| find_versions(policy).is_some_and(|(old, new)| old.value["spec"] == new.value["spec"]);
+    let mut found = Vec::new();
+    for (target, policies) in &targets {
+        let services = [0, 1].map(|side| find(side, *target));
+        let ports = match services {
+            [Some(old), Some(new)] if items(&old.value["spec"]["ports"]).next().is_some() => {
+                pair_ports([old, new].map(|service| &service.value["spec"]["ports"]))
+            }
+            // The Service may be renamed, or move to other manifests.
+            [Some(_), None] | [None, Some(_)] => {
+                let versions = policies[0].values().flatten().filter_map(|policy| find_versions(policy));
+                found.extend(versions.filter_map(|(old, new)| compare_policies(&[old], &[new])));
+                continue;
+            }
+            // Only the policies name the ports.
+            _ => policies.iter().flat_map(BTreeMap::keys).map(|name| [*name; 2]).collect(),
+        };
+        for names in ports {
+            let [old, new] = [0, 1].map(|side| {
+                policies[side].get(names[side]).or_else(|| policies[side].get("")).map_or(&[][..], Vec::as_slice)
+            });
+            let Some((policy, field)) = compare_policies(old, new) else { continue };
+            let renamed = services[1].filter(|_| names[0] != names[1] && is_unchanged(policy));
+            found.push(renamed.map_or((policy, field), |service| (service, "a port's name")));
+        }
+    }
+    found
+}
+
+/// The oldest of several policies wins, and manifests have no ages, so each policy needs its equal on the other side.
+fn compare_policies<'o>(
+    old: &[&'o SourceObject],
+    new: &[&'o SourceObject],
+) -> Option<(&'o SourceObject, &'static str)> {
+    if old.is_empty() || new.is_empty() {
+        return old.iter().chain(new).next().map(|policy| (*policy, "targetRefs"));
+    }
+    let keeps = |old: &SourceObject, new: &SourceObject| {
+        only_gains_items(&old.value["spec"]["validation"], &new.value["spec"]["validation"])
+    };
+    let other = new.iter().find(|new| !old.iter().any(|old| keeps(old, new)));
+    let lost = || old.iter().find(|old| !new.iter().any(|new| keeps(old, new)));
+    other.or_else(lost).map(|policy| (*policy, "validation"))
+}
+
+/// Returns the former and the new name of each port that stays. A port keeps its number, its name or its target.
+fn pair_ports(ports: [&Value; 2]) -> Vec<[&str; 2]> {
+    let [mut old, mut new] = ports.map(|all| items(all).filter(|port| port["protocol"] != "UDP").collect::<Vec<_>>());
+    let mut pairs = Vec::new();
+    for field in ["port", "number", "name", "targetPort"] {
+        let get = |port: &Value| Some(&port[field]).filter(|value| !value.is_null()).map(Value::to_string);
+        let mut free: HashMap<_, _> = new.iter().enumerate().filter_map(|(at, port)| Some((get(port)?, at))).collect();
+        let mut rest: Vec<_> = new.into_iter().map(Some).collect();
+        old.retain(|port| {
+            let heir = get(port).and_then(|value| rest[free.remove(&value)?].take());
+            pairs.extend(heir.map(|heir| [text(&port["name"]), text(&heir["name"])]));
+            heir.is_none()
+        });
+        new = rest.into_iter().flatten().collect();
+    }
+    pairs
+}
