@@ -70,7 +70,7 @@ fn main() -> ExitCode {
     write("calls.jsonl", CALL);
     let mut is_fast = true;
     for (title, object, rule, host, is_one_object) in SERIES {
-        let [few, many] = [500, 5_000].map(|count| {
+        let files = [500, 5_000].map(|count| {
             let repeat =
                 |text: &str| (0..count).map(|number| text.replace('#', &number.to_string())).collect::<String>();
             let object = object.replace("HOST", host);
@@ -79,11 +79,16 @@ fn main() -> ExitCode {
             } else {
                 repeat(&object.replace("RULES", rule))
             };
-            write("routes.yaml", &routes);
-            COMMANDS.map(|command| measure(folder.path(), command))
+            let name = format!("routes-{count}.yaml");
+            write(&name, &routes);
+            name
         });
         let names = ["explain", "analyze", "impact", "impact --base, harmless", "impact --base, breaking"];
-        for ((command, few), many) in names.into_iter().zip(few).zip(many) {
+        for (command, row) in names.into_iter().zip(COMMANDS) {
+            // The sizes take turns, so that a slow minute of the machine slows both.
+            let [few, many] = (0..ROUNDS).fold([Duration::MAX; 2], |least, _| {
+                [0, 1].map(|at| least[at].min(measure(folder.path(), row, &files[at])))
+            });
             let ratio = many.div_duration_f64(few);
             println!("{title}, {command}: {few:.0?} and {many:.0?}, {ratio:.1} times");
             is_fast &= ratio <= MAX_RATIO && (command != "explain" || many < MAX_EXPLAIN);
@@ -92,17 +97,13 @@ fn main() -> ExitCode {
     if is_fast { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Returns the shortest time of a command.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
-fn measure(folder: &Path, (args, status, text): (&str, i32, &str)) -> Duration {
-    let run = |_| {
-        let start = Instant::now();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
-        let output = command.args(args.split(' ')).current_dir(folder).output().expect("the program");
-        let time = start.elapsed();
-        let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        assert!(output.status.code() == Some(status) && printed.contains(text), "{args}: {printed}");
-        time
-    };
-    (0..ROUNDS).map(run).min().unwrap_or_default()
+fn measure(folder: &Path, (args, status, text): (&str, i32, &str), routes: &str) -> Duration {
+    let (args, start) = (args.replace("routes.yaml", routes), Instant::now());
+    let mut command = Command::new(env!("CARGO_BIN_EXE_mesh-tracer"));
+    let output = command.args(args.split(' ')).current_dir(folder).output().expect("the program");
+    let time = start.elapsed();
+    let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.code() == Some(status) && printed.contains(text), "{args}: {printed}");
+    time
 }
