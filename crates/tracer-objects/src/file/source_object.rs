@@ -49,6 +49,8 @@ pub struct SourceObject {
     /// The object. It always has a `kind`, and a `metadata.namespace` unless its kind is known to be cluster-scoped.
     /// Its strings are neither cleaned nor limited: pass them through `tracer_text` before you store or print them.
     pub value: Value,
+    /// The API version, the kind, the namespace and the name. With them, a pass over all objects need not touch `value`.
+    head: [Box<str>; 4],
     /// The object as it is written.
     tree: Node,
     document: usize,
@@ -149,6 +151,11 @@ pub(super) fn describe_object(kind: &str, namespace: &str, name: &str) -> String
     format!("{} {namespace}{separator}{name}", tracer_text::phrase(kind))
 }
 
+fn read_head(value: &Value) -> [Box<str>; 4] {
+    let fields = [&value["apiVersion"], &value["kind"], &value["metadata"]["namespace"], &value["metadata"]["name"]];
+    fields.map(|field| field.as_str().unwrap_or_default().into())
+}
+
 impl SourceObject {
     pub(super) fn new(place: &FactsLocation, raw: RawObject<'_>, with_lines: bool) -> Result<Self, FactsError> {
         let RawObject { content, document, default_namespace, is_appended, template } = raw;
@@ -156,33 +163,28 @@ impl SourceObject {
         let tree = content.into_tree(with_lines).map_err(|SyntaxError { line, column, why }| {
             FactsError::Malformed { place: place.clone(), document, line, column, why }
         })?;
-        let value = schema::convert_object(&tree);
-        let mut object = Self { place: place.clone(), line: tree.line, value, tree, document, is_appended, template };
-        let is_cluster_scoped = match ObjectKind::from_api(object.api_version(), object.kind()) {
+        let mut value = schema::convert_object(&tree);
+        let [api_version, kind, ..] = read_head(&value);
+        let is_cluster_scoped = match ObjectKind::from_api(&api_version, &kind) {
             Some(kind) => !kind.is_namespaced(),
-            None => object.kind().starts_with("Cluster") || CLUSTER_SCOPED.contains(&object.kind()),
+            None => kind.starts_with("Cluster") || CLUSTER_SCOPED.contains(&&*kind),
         };
-        if let Some(Value::Object(metadata)) = object.value.get_mut("metadata") {
+        if let Some(Value::Object(metadata)) = value.get_mut("metadata") {
             if is_cluster_scoped {
                 metadata.remove("namespace");
             } else if metadata.get("namespace").is_none_or(|own| own.is_null() || own == "") {
                 metadata.insert("namespace".to_owned(), default_namespace.into());
             }
         }
-        Ok(object)
+        let (place, head) = (place.clone(), read_head(&value));
+        Ok(Self { place, line: tree.line, value, head, tree, document, is_appended, template })
     }
 
     /// Returns an object that a tool makes of this one, with this one's place.
     pub(super) fn derive_object(&self, value: &Value) -> Self {
         let (tree, template) = (Node::from_json(value, self.line), self.template.clone());
-        Self {
-            place: self.place.clone(),
-            value: schema::convert_object(&tree),
-            tree,
-            template,
-            is_appended: false,
-            ..*self
-        }
+        let value = schema::convert_object(&tree);
+        Self { place: self.place.clone(), head: read_head(&value), value, tree, template, is_appended: false, ..*self }
     }
 
     /// Frees the memory that only `line_of` and `mistakes` need.
@@ -198,7 +200,7 @@ impl SourceObject {
     }
 
     pub fn api_version(&self) -> &str {
-        self.value["apiVersion"].as_str().unwrap_or_default()
+        &self.head[0]
     }
 
     /// Returns the API group, which is empty for the core kinds.
@@ -207,11 +209,11 @@ impl SourceObject {
     }
 
     pub fn kind(&self) -> &str {
-        self.value["kind"].as_str().unwrap_or_default()
+        &self.head[1]
     }
 
     pub fn namespace(&self) -> &str {
-        self.value["metadata"]["namespace"].as_str().unwrap_or_default()
+        &self.head[2]
     }
 
     /// Returns whether the namespace is written in the object, rather than filled in.
@@ -220,7 +222,7 @@ impl SourceObject {
     }
 
     pub fn name(&self) -> &str {
-        self.value["metadata"]["name"].as_str().unwrap_or_default()
+        &self.head[3]
     }
 
     /// Returns whether the objects of this kind can become facts.
