@@ -33,12 +33,12 @@ pub(super) fn find_changed_tls<'o>(charts: [&Chart<'o>; 2]) -> Vec<(&'o SourceOb
     let mut found = Vec::new();
     for (target, policies) in &targets {
         let services = [0, 1].map(|side| find(side, *target));
-        let ports = match services {
-            [Some(old), Some(new)] if items(&old.value["spec"]["ports"]).next().is_some() => {
-                pair_ports([old, new].map(|service| &service.value["spec"]["ports"]))
+        let ports = match services.map(|service| service.map(|service| &service.value["spec"]["ports"])) {
+            [Some(old), Some(new)] if [old, new].iter().all(|ports| items(ports).next().is_some()) => {
+                pair_ports([old, new])
             }
-            // The Service may be renamed, or move to other manifests.
-            [Some(_), None] | [None, Some(_)] => {
+            // The Service is new, deleted or renamed.
+            [Some(_), None] | [None, Some(_)] if policies.iter().any(BTreeMap::is_empty) => {
                 let versions = policies[0].values().flatten().filter_map(|policy| find_versions(policy));
                 found.extend(versions.filter_map(|(old, new)| compare_policies(&[old], &[new])));
                 continue;

@@ -319,6 +319,13 @@ fn the_tls_of_a_port_is_followed_through_renames() {
         (&elsewhere, "shop/tls => shop/new".to_owned(), ""),
         (&elsewhere, follow.to_owned(), &of_targets),
         (&elsewhere, far.to_owned(), ""),
+        (&elsewhere, format!("{far}; {follow}"), &of_targets),
+        (
+            &elsewhere,
+            format!("{far}; shop/tls => shop/new; a.example => b.example"),
+            &of_validation.replace("/tls", "/new"),
+        ),
+        (&edit(&elsewhere, far), format!("-Service shop/far; {alias}; -BackendTLSPolicy shop/tls"), &of_targets),
         (&elsewhere, format!("{far}; a.example => b.example"), &of_validation),
         (&edit(&elsewhere, far), "shop/far => shop/next; name: far => name: next".to_owned(), ""),
         (
