@@ -33,15 +33,18 @@ pub(super) fn find_changed_tls<'o>(charts: [&Chart<'o>; 2]) -> Vec<(&'o SourceOb
     let mut found = Vec::new();
     for (target, policies) in &targets {
         let services = [0, 1].map(|side| find(side, *target));
+        // The Service is new, deleted or renamed.
+        if let [Some(_), None] | [None, Some(_)] = services {
+            let versions = policies[0].values().flatten().filter_map(|policy| find_versions(policy));
+            found.extend(versions.filter_map(|(old, new)| compare_policies(&[old], &[new])));
+            // A policy on the side without it shows that the Service may exist there, in other manifests.
+            if policies[usize::from(services[1].is_none())].is_empty() {
+                continue;
+            }
+        }
         let ports = match services.map(|service| service.map(|service| &service.value["spec"]["ports"])) {
             [Some(old), Some(new)] if [old, new].iter().all(|ports| items(ports).next().is_some()) => {
                 pair_ports([old, new])
-            }
-            // The Service is new, deleted or renamed.
-            [Some(_), None] | [None, Some(_)] if policies.iter().any(BTreeMap::is_empty) => {
-                let versions = policies[0].values().flatten().filter_map(|policy| find_versions(policy));
-                found.extend(versions.filter_map(|(old, new)| compare_policies(&[old], &[new])));
-                continue;
             }
             // Only the policies name the ports.
             _ => policies.iter().flat_map(BTreeMap::keys).map(|name| [*name; 2]).collect(),

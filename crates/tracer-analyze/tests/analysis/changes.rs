@@ -305,6 +305,9 @@ fn the_tls_of_a_port_is_followed_through_renames() {
         (edit(&http, "name: web, sec => name: far, sec"), "a port's name in Service shop/web");
     let far = "+Service shop/far {selector: {app: web}, ports: [{name: http, port: 80}]}";
     let alias = "+Service shop/far {type: ExternalName, externalName: far.test}";
+    let move_far = "shop/far => shop/next; name: far => name: next";
+    let (own, for_far) = (edit(&elsewhere, far), policy("http").replace("name: web", "name: far"));
+    let leftover = for_far.replace("shop/tls", "shop/legacy");
     let [of_targets, of_validation] =
         ["targetRefs", "validation"].map(|own| format!("{own} in BackendTLSPolicy shop/tls"));
     for (base, edits, expected) in [
@@ -325,14 +328,16 @@ fn the_tls_of_a_port_is_followed_through_renames() {
             format!("{far}; shop/tls => shop/new; a.example => b.example"),
             &of_validation.replace("/tls", "/new"),
         ),
-        (&edit(&elsewhere, far), format!("-Service shop/far; {alias}; -BackendTLSPolicy shop/tls"), &of_targets),
+        (&own, format!("-Service shop/far; {alias}; -BackendTLSPolicy shop/tls"), &of_targets),
         (&elsewhere, format!("{far}; a.example => b.example"), &of_validation),
-        (&edit(&elsewhere, far), "shop/far => shop/next; name: far => name: next".to_owned(), ""),
-        (
-            &edit(&elsewhere, far),
-            "shop/far => shop/next; name: far => name: next; a.example => b.example".to_owned(),
-            &of_validation,
-        ),
+        (&elsewhere, format!("{far}; -BackendTLSPolicy shop/tls"), &of_targets),
+        (&edit(PLATFORM, far), format!("-Service shop/far; {for_far}"), &of_targets),
+        (PLATFORM, format!("{far}; {for_far}"), ""),
+        (&own, "-Service shop/far; -BackendTLSPolicy shop/tls".to_owned(), ""),
+        (&own, move_far.to_owned(), ""),
+        (&own, format!("{move_far}; {leftover}"), ""),
+        (&own, format!("{move_far}; a.example => b.example"), &of_validation),
+        (&own, format!("{move_far}; a.example => b.example; {leftover}"), &of_validation),
         (&edit(&elsewhere, alias), "a.example => b.example".to_owned(), &of_validation),
     ] {
         let gaps = compare(base, &edits).gaps;
