@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use tracer_objects::SourceObject;
 
 const KIND: &str = "BackendTLSPolicy";
+const ENTRY: &str = "ServiceEntry";
 
 /// The policies of one Service by the name of their port, which is empty for all ports.
 type PortPolicies<'o> = BTreeMap<&'o str, Vec<&'o SourceObject>>;
@@ -35,8 +36,10 @@ pub(super) fn find_changed_tls<'o>(charts: [&Chart<'o>; 2]) -> Vec<(&'o SourceOb
         let services = [0, 1].map(|side| find(side, *target));
         // The Service is new, deleted or renamed.
         if let [Some(_), None] | [None, Some(_)] = services {
-            let versions = policies[0].values().flatten().filter_map(|policy| find_versions(policy));
-            found.extend(versions.filter_map(|(old, new)| compare_policies(&[old], &[new])));
+            if services[1].is_none() || policies[1].is_empty() {
+                let versions = policies[0].values().flatten().filter_map(|policy| find_versions(policy));
+                found.extend(versions.filter_map(|(old, new)| compare_policies(&[old], &[new])));
+            }
             // A policy on the side without it shows that the Service may exist there, in other manifests.
             if policies[usize::from(services[1].is_none())].is_empty() {
                 continue;
@@ -50,15 +53,51 @@ pub(super) fn find_changed_tls<'o>(charts: [&Chart<'o>; 2]) -> Vec<(&'o SourceOb
             _ => policies.iter().flat_map(BTreeMap::keys).map(|name| [*name; 2]).collect(),
         };
         for names in ports {
-            let [old, new] = [0, 1].map(|side| {
-                policies[side].get(names[side]).or_else(|| policies[side].get("")).map_or(&[][..], Vec::as_slice)
-            });
+            let [old, new] = [0, 1].map(|side| find_for_port(&policies[side], names[side]));
             let Some((policy, field)) = compare_policies(old, new) else { continue };
             let renamed = services[1].filter(|_| names[0] != names[1] && is_unchanged(policy));
             found.push(renamed.map_or((policy, field), |service| (service, "a port's name")));
         }
     }
+    if targets.keys().any(|(kind, ..)| *kind == ENTRY) {
+        for ports in find_moved_ports(charts) {
+            let [old, new] = [0, 1].map(|side| {
+                let (entry, port) = ports[side];
+                let policies = targets.get(&(ENTRY, entry.namespace(), entry.name()));
+                policies.map_or(&[][..], |policies| find_for_port(&policies[side], port))
+            });
+            let Some((policy, field)) = compare_policies(old, new) else { continue };
+            found.push(if is_unchanged(policy) { (ports[1].0, "the name") } else { (policy, field) });
+        }
+    }
     found
+}
+
+fn find_for_port<'p, 'o>(policies: &'p PortPolicies<'o>, port: &str) -> &'p [&'o SourceObject] {
+    policies.get(port).or_else(|| policies.get("")).map_or(&[], Vec::as_slice)
+}
+
+/// Returns the former and the new ServiceEntry of each host and port that moves to another one, with the port's names.
+fn find_moved_ports<'o>(charts: [&Chart<'o>; 2]) -> Vec<[(&'o SourceObject, &'o str); 2]> {
+    let [old, new] = charts.map(|chart| {
+        let mut owners = BTreeMap::<_, BTreeMap<_, _>>::new();
+        for entry in chart.objects.iter().filter(|object| object.kind() == ENTRY) {
+            for host in items(&entry.value["spec"]["hosts"]) {
+                for port in items(&entry.value["spec"]["ports"]) {
+                    let owners = owners.entry((entry.namespace(), text(host), port["number"].as_u64())).or_default();
+                    owners.insert(entry.name(), (entry, text(&port["name"])));
+                }
+            }
+        }
+        owners
+    });
+    let moved = old.iter().filter_map(|(address, owners)| {
+        let heirs = new.get(address)?;
+        let former = owners.iter().find(|(name, _)| !heirs.contains_key(*name))?;
+        let heir = heirs.iter().find(|(name, _)| !owners.contains_key(*name)).or(heirs.first_key_value())?;
+        Some([*former.1, *heir.1])
+    });
+    moved.collect()
 }
 
 /// The oldest of several policies wins, and manifests have no ages, so each policy needs its equal on the other side.

@@ -308,6 +308,12 @@ fn the_tls_of_a_port_is_followed_through_renames() {
     let move_far = "shop/far => shop/next; name: far => name: next";
     let (own, for_far) = (edit(&elsewhere, far), policy("http").replace("name: web", "name: far"));
     let leftover = for_far.replace("shop/tls", "shop/legacy");
+    let entry = "+ServiceEntry shop/api {hosts: [api.test], resolution: DNS, \
+                 ports: [{name: http, number: 80, protocol: HTTP, targetPort: 9443}]}";
+    let for_entry =
+        policy("http").replace("'', kind: Service, name: web", "networking.istio.io, kind: ServiceEntry, name: api");
+    let (plain, move_entry) = (edit(PLATFORM, entry), "shop/api => shop/next");
+    let (secured, follow_entry) = (edit(&plain, &for_entry), format!("{move_entry}; name: api => name: next"));
     let [of_targets, of_validation] =
         ["targetRefs", "validation"].map(|own| format!("{own} in BackendTLSPolicy shop/tls"));
     for (base, edits, expected) in [
@@ -335,6 +341,18 @@ fn the_tls_of_a_port_is_followed_through_renames() {
         (PLATFORM, format!("{far}; {for_far}"), ""),
         (&own, "-Service shop/far; -BackendTLSPolicy shop/tls".to_owned(), ""),
         (&own, move_far.to_owned(), ""),
+        (&elsewhere, format!("{far}; name: far, => name: next,; a.example => b.example; {leftover}"), &of_targets),
+        (&secured, move_entry.to_owned(), "the name in ServiceEntry shop/next"),
+        (&secured, format!("{move_entry}; -BackendTLSPolicy shop/tls"), &of_targets),
+        (&secured, follow_entry.clone(), ""),
+        (&secured, format!("{follow_entry}; shop/tls => shop/new"), ""),
+        (
+            &secured,
+            format!("{follow_entry}; shop/tls => shop/new; a.example => b.example"),
+            &of_validation.replace("/tls", "/new"),
+        ),
+        (&secured, entry.replace("shop/api", "shop/again"), ""),
+        (&plain, format!("{for_entry}; {follow_entry}"), &of_targets),
         (&own, format!("{move_far}; {leftover}"), ""),
         (&own, format!("{move_far}; a.example => b.example"), &of_validation),
         (&own, format!("{move_far}; a.example => b.example; {leftover}"), &of_validation),
