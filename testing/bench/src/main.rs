@@ -140,7 +140,7 @@ mod tests {
         for page in ["README.md", "CONTRIBUTING.md", "docs/performance.md"] {
             let text = fs::read_to_string(root.join(page)).expect("the page");
             for rest in text.split("cargo xtask bench ").skip(1) {
-                let line = rest.split(['#', '`', '\n']).next().unwrap_or_default();
+                let line = rest.split(['#', '`', '\n']).next().unwrap_or_default().trim_end();
                 // A placeholder such as NAME stands for any benchmark. `guard` is another program, and is named without flags.
                 if line == "guard" || !line.starts_with(|first: char| first.is_ascii_lowercase()) {
                     continue;
