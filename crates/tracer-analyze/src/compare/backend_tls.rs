@@ -12,6 +12,9 @@ const ENTRY: &str = "ServiceEntry";
 /// The policies of one Service by the name of their port, which is empty for all ports.
 type PortPolicies<'o> = BTreeMap<&'o str, Vec<&'o SourceObject>>;
 
+/// The ServiceEntries of one host and port by their names, each with its name for the port.
+type PortOwners<'o> = BTreeMap<&'o str, (&'o SourceObject, &'o str)>;
+
 /// Returns the objects and fields that change the TLS of a port which both renders have.
 pub(super) fn find_changed_tls<'o>(charts: [&Chart<'o>; 2]) -> Vec<(&'o SourceObject, &'static str)> {
     let find =
@@ -60,14 +63,17 @@ pub(super) fn find_changed_tls<'o>(charts: [&Chart<'o>; 2]) -> Vec<(&'o SourceOb
         }
     }
     if targets.keys().any(|(kind, ..)| *kind == ENTRY) {
-        for ports in find_moved_ports(charts) {
+        for owners in find_moved_ports(charts) {
             let [old, new] = [0, 1].map(|side| {
-                let (entry, port) = ports[side];
-                let policies = targets.get(&(ENTRY, entry.namespace(), entry.name()));
-                policies.map_or(&[][..], |policies| find_for_port(&policies[side], port))
+                let policies = owners[side].values().filter_map(|(entry, port)| {
+                    Some(find_for_port(&targets.get(&(ENTRY, entry.namespace(), entry.name()))?[side], port))
+                });
+                policies.flatten().copied().collect::<Vec<_>>()
             });
-            let Some((policy, field)) = compare_policies(old, new) else { continue };
-            found.push(if is_unchanged(policy) { (ports[1].0, "the name") } else { (policy, field) });
+            let Some((policy, field)) = compare_policies(&old, &new) else { continue };
+            let heir = owners[1].values().find(|(entry, _)| !owners[0].contains_key(entry.name()));
+            let entry = heir.or(owners[1].values().next()).filter(|_| is_unchanged(policy));
+            found.push(entry.map_or((policy, field), |(entry, _)| (*entry, "the TLS of a host")));
         }
     }
     found
@@ -77,10 +83,11 @@ fn find_for_port<'p, 'o>(policies: &'p PortPolicies<'o>, port: &str) -> &'p [&'o
     policies.get(port).or_else(|| policies.get("")).map_or(&[], Vec::as_slice)
 }
 
-/// Returns the former and the new ServiceEntry of each host and port that moves to another one, with the port's names.
-fn find_moved_ports<'o>(charts: [&Chart<'o>; 2]) -> Vec<[(&'o SourceObject, &'o str); 2]> {
-    let [old, new] = charts.map(|chart| {
-        let mut owners = BTreeMap::<_, BTreeMap<_, _>>::new();
+/// Returns the former and the new owners of each host and port that stays, if they differ. Istio turns a policy into a
+/// DestinationRule for the host, so the policy of one owner holds for all.
+fn find_moved_ports<'o>(charts: [&Chart<'o>; 2]) -> Vec<[PortOwners<'o>; 2]> {
+    let [old, mut new] = charts.map(|chart| {
+        let mut owners = BTreeMap::<_, PortOwners<'o>>::new();
         for entry in chart.objects.iter().filter(|object| object.kind() == ENTRY) {
             for host in items(&entry.value["spec"]["hosts"]) {
                 for port in items(&entry.value["spec"]["ports"]) {
@@ -91,13 +98,8 @@ fn find_moved_ports<'o>(charts: [&Chart<'o>; 2]) -> Vec<[(&'o SourceObject, &'o 
         }
         owners
     });
-    let moved = old.iter().filter_map(|(address, owners)| {
-        let heirs = new.get(address)?;
-        let former = owners.iter().find(|(name, _)| !heirs.contains_key(*name))?;
-        let heir = heirs.iter().find(|(name, _)| !owners.contains_key(*name)).or(heirs.first_key_value())?;
-        Some([*former.1, *heir.1])
-    });
-    moved.collect()
+    let kept = old.into_iter().filter_map(|(address, owners)| Some([owners, new.remove(&address)?]));
+    kept.filter(|[old, new]| !old.keys().eq(new.keys())).collect()
 }
 
 /// The oldest of several policies wins, and manifests have no ages, so each policy needs its equal on the other side.

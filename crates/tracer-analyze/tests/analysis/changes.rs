@@ -314,6 +314,8 @@ fn the_tls_of_a_port_is_followed_through_renames() {
         policy("http").replace("'', kind: Service, name: web", "networking.istio.io, kind: ServiceEntry, name: api");
     let (plain, move_entry) = (edit(PLATFORM, entry), "shop/api => shop/next");
     let (secured, follow_entry) = (edit(&plain, &for_entry), format!("{move_entry}; name: api => name: next"));
+    let twin = entry.replace("shop/api", "shop/again");
+    let (shared, merge) = (edit(&secured, &twin), "-ServiceEntry shop/again");
     let [of_targets, of_validation] =
         ["targetRefs", "validation"].map(|own| format!("{own} in BackendTLSPolicy shop/tls"));
     for (base, edits, expected) in [
@@ -342,7 +344,7 @@ fn the_tls_of_a_port_is_followed_through_renames() {
         (&own, "-Service shop/far; -BackendTLSPolicy shop/tls".to_owned(), ""),
         (&own, move_far.to_owned(), ""),
         (&elsewhere, format!("{far}; name: far, => name: next,; a.example => b.example; {leftover}"), &of_targets),
-        (&secured, move_entry.to_owned(), "the name in ServiceEntry shop/next"),
+        (&secured, move_entry.to_owned(), "the TLS of a host in ServiceEntry shop/next"),
         (&secured, format!("{move_entry}; -BackendTLSPolicy shop/tls"), &of_targets),
         (&secured, follow_entry.clone(), ""),
         (&secured, format!("{follow_entry}; shop/tls => shop/new"), ""),
@@ -351,7 +353,14 @@ fn the_tls_of_a_port_is_followed_through_renames() {
             format!("{follow_entry}; shop/tls => shop/new; a.example => b.example"),
             &of_validation.replace("/tls", "/new"),
         ),
-        (&secured, entry.replace("shop/api", "shop/again"), ""),
+        (&secured, twin.clone(), ""),
+        (&shared, merge.to_owned(), ""),
+        (&shared, format!("{merge}; {follow_entry}"), ""),
+        (&shared, format!("{merge}; {move_entry}"), "the TLS of a host in ServiceEntry shop/next"),
+        (&shared, format!("{merge}; {move_entry}; -BackendTLSPolicy shop/tls"), &of_targets),
+        (&shared, "-ServiceEntry shop/api".to_owned(), "the TLS of a host in ServiceEntry shop/again"),
+        (&secured, format!("{follow_entry}; {twin}"), ""),
+        (&edit(PLATFORM, &twin), format!("{entry}; {for_entry}"), &of_targets),
         (&plain, format!("{for_entry}; {follow_entry}"), &of_targets),
         (&own, format!("{move_far}; {leftover}"), ""),
         (&own, format!("{move_far}; a.example => b.example"), &of_validation),
