@@ -3,6 +3,7 @@
 use crate::chart::{items, text};
 use regex::{Regex, RegexBuilder};
 use serde_json::Value;
+use std::borrow::Cow;
 use std::collections::HashMap;
 
 /// The largest size of a compiled expression, in bytes.
@@ -25,7 +26,7 @@ const KNOWN_LABELS: [&str; 13] = [
     "__meta_kubernetes_endpointslice_port_name",
 ];
 
-pub(super) type TargetLabels = HashMap<String, String>;
+type TargetLabels = HashMap<String, String>;
 
 /// The rules of a job that choose targets or change where they are called.
 pub(super) struct Relabeling {
@@ -87,10 +88,18 @@ impl Relabeling {
         relabeling
     }
 
-    /// Returns the labels that the rules set, or `None` if they drop the target.
-    pub(super) fn apply(&self, labels: &TargetLabels, mut changed: TargetLabels) -> Option<TargetLabels> {
+    /// Returns the labels that the rules set, or `None` if they drop the target. `discovered` returns the target's label
+    /// `__meta_kubernetes_NAME` for a name.
+    pub(super) fn apply<'t>(
+        &self,
+        discovered: impl Fn(&str) -> Option<Cow<'t, str>>,
+        mut changed: TargetLabels,
+    ) -> Option<TargetLabels> {
         for RelabelRule { action, sources, separator, regex } in &self.rules {
-            let value = |name: &String| changed.get(name).or_else(|| labels.get(name)).map_or("", String::as_str);
+            let value = |name: &String| match name.strip_prefix("__meta_kubernetes_") {
+                Some(name) => discovered(name).unwrap_or_default(),
+                None => changed.get(name).map_or("", String::as_str).into(),
+            };
             let joined = sources.iter().map(value).collect::<Vec<_>>().join(separator);
             match action {
                 RelabelAction::Keep if !regex.is_match(&joined) => return None,
@@ -106,19 +115,5 @@ impl Relabeling {
             }
         }
         Some(changed)
-    }
-}
-
-/// Adds the labels and annotations of an object, as `__meta_kubernetes_ROLE_label_KEY` and so on.
-pub(super) fn add_metadata(labels: &mut TargetLabels, role: &str, metadata: &Value) {
-    for field in ["label", "annotation"] {
-        for (key, value) in metadata[format!("{field}s")].as_object().into_iter().flatten() {
-            let key = key.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-            labels.insert(
-                format!("__meta_kubernetes_{role}_{field}_{key}"),
-                tracer_text::message(text(value)).into_owned(),
-            );
-            labels.insert(format!("__meta_kubernetes_{role}_{field}present_{key}"), "true".to_owned());
-        }
     }
 }

@@ -1,8 +1,9 @@
 //! Finds the scrapes of metrics: by a scraper's own configuration, by PodMonitors and ServiceMonitors, and by the
 //! annotations `prometheus.io/*`. Also finds the alerts that Prometheus sends. All of them call the IP of a pod.
 
-use super::relabel::{Relabeling, TargetLabels, add_metadata};
-use crate::NOW;
+mod targets;
+
+use super::relabel::Relabeling;
 use crate::call::{
     CallDetail, Certainty, Client, Dialled, ImpliedCall, MESHED_CLIENT, PLAIN_CLIENT, Scrape, ScrapeSource,
     assumed_client,
@@ -14,12 +15,13 @@ use crate::check::FindingCheck;
 use crate::evidence::Evidence;
 use crate::report::AnalysisReport;
 use serde_json::{Value, json};
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use targets::{ScrapeTarget, ScrapeTargets};
 use tracer_apps::{Applications, FirstBytes};
-use tracer_istio::fix::{MERGED_METRICS_PATH, MERGED_METRICS_PORT, SCRAPE_HEADER, has_merged_metrics};
-use tracer_istio::mesh::facts::{Kind, ObjectKey, Pod, Transport};
+use tracer_istio::fix::{MERGED_METRICS_PORT, SCRAPE_HEADER};
+use tracer_istio::mesh::facts::{Kind, Pod};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::walk::outcome::CallSource;
 
@@ -35,24 +37,6 @@ const EXTRAS: [&str; 9] = [
     "oauth2",
     "params",
 ];
-
-/// A port of a pod, as Prometheus discovers it.
-struct ScrapeTarget {
-    pod: Arc<Pod>,
-    /// `None` for a pod that declares no port.
-    port: Option<u16>,
-    /// The pod's workload or the Service, as a position in `Chart::objects`.
-    object: usize,
-    labels: TargetLabels,
-}
-
-/// The targets of one role of the discovery.
-#[derive(Default)]
-struct ScrapeTargets {
-    all: Vec<ScrapeTarget>,
-    /// The positions of the targets whose pod or Service has a label, by its key and value.
-    by_label: HashMap<(String, String), Vec<usize>>,
-}
 
 /// How the targets of a job or a monitor are called.
 struct ScrapeJob<'j> {
@@ -75,7 +59,7 @@ pub(super) fn find_calls(evidence: &Evidence<'_>, report: &mut AnalysisReport) -
     if !has_annotations && !has_configs && !chart.objects.iter().any(is_monitor) {
         return Vec::new();
     }
-    let (pods, endpoints) = (discover_pods(chart), discover_endpoints(chart, index));
+    let (pods, endpoints) = targets::discover(chart, index);
     let (mut calls, mut reads_annotations) = (Vec::new(), false);
     for (workload, settings) in chart.workloads.iter().zip(settings) {
         for (place, config) in &settings.scrape_configs {
@@ -125,121 +109,9 @@ fn find_scrapers(index: &Index, table: &Applications) -> Vec<Client> {
     [(PLAIN_CLIENT, "a scraper without a sidecar"), (MESHED_CLIENT, "a scraper with a sidecar")].map(assumed).into()
 }
 
-/// Returns the labels of a pod and of one of its ports.
-fn describe_pod(chart: &Chart<'_>, pod: &Pod, port: Option<u16>) -> TargetLabels {
-    let workload = chart.find_workload(pod).map(|at| &chart.workloads[at]);
-    let declared = workload.and_then(|workload| workload.ports.iter().find(|own| Some(own.number) == port));
-    let mut labels = TargetLabels::new();
-    let mut metadata = workload.map_or(Value::Null, |workload| {
-        let metadata = &workload.template["metadata"];
-        json!({"labels": metadata["labels"], "annotations": metadata["annotations"]})
-    });
-    // The injector points these annotations at the sidecar (`applyPrometheusMerge`).
-    if has_merged_metrics(pod) && (metadata["annotations"].is_object() || metadata["annotations"].is_null()) {
-        for (key, value) in
-            [("scrape", "true"), ("port", &MERGED_METRICS_PORT.to_string()), ("path", MERGED_METRICS_PATH)]
-        {
-            metadata["annotations"][format!("prometheus.io/{key}")] = value.into();
-        }
-    }
-    add_metadata(&mut labels, "pod", &metadata);
-    for (key, value) in [
-        ("namespace", pod.key.namespace.to_string()),
-        ("pod_name", pod.key.name.to_string()),
-        ("pod_ip", pod_ip(pod).to_string()),
-        ("pod_phase", "Running".to_owned()),
-        ("pod_container_name", declared.map_or("", |own| text(&own.container["name"])).to_owned()),
-        ("pod_container_port_name", declared.map_or("", |own| own.name).to_owned()),
-        ("pod_container_port_number", declared.map(|own| own.number.to_string()).unwrap_or_default()),
-        ("pod_container_port_protocol", "TCP".to_owned()),
-    ] {
-        labels.insert(format!("__meta_kubernetes_{key}"), value);
-    }
-    labels
-}
-
-impl ScrapeTargets {
-    fn add(&mut self, target: ScrapeTarget, metadata: &Value) {
-        for (key, value) in metadata["labels"].as_object().into_iter().flatten() {
-            self.by_label.entry((key.clone(), text(value).to_owned())).or_default().push(self.all.len());
-        }
-        self.all.push(target);
-    }
-
-    /// Returns the targets that a label selector selects.
-    fn select(&self, role: &str, selector: &Value) -> Vec<&ScrapeTarget> {
-        let required: Vec<(&String, &Value)> = selector["matchLabels"].as_object().into_iter().flatten().collect();
-        let with_label = |(key, value): &(&String, &Value)| {
-            self.by_label.get(&((*key).clone(), text(value).to_owned())).map_or(&[][..], Vec::as_slice)
-        };
-        let mut targets: Vec<&ScrapeTarget> = match required.iter().map(with_label).min_by_key(|found| found.len()) {
-            Some(found) => found.iter().map(|at| &self.all[*at]).collect(),
-            None => self.all.iter().collect(),
-        };
-        targets.retain(|target| {
-            let label = |key: &str| {
-                let key = key.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-                target.labels.get(&format!("__meta_kubernetes_{role}_label_{key}")).map(String::as_str)
-            };
-            let matches = |expression: &Value| {
-                let value = label(text(&expression["key"]));
-                let is_listed = items(&expression["values"]).any(|listed| listed.as_str() == value);
-                match text(&expression["operator"]) {
-                    "In" => is_listed,
-                    "NotIn" => !is_listed,
-                    "Exists" => value.is_some(),
-                    _ => value.is_none(),
-                }
-            };
-            required.iter().all(|(key, value)| label(key) == value.as_str())
-                && items(&selector["matchExpressions"]).all(matches)
-        });
-        targets
-    }
-}
-
-fn discover_pods(chart: &Chart<'_>) -> ScrapeTargets {
-    let mut targets = ScrapeTargets::default();
-    for workload in &chart.workloads {
-        let ports = workload.ports.iter().map(|port| Some(port.number));
-        for port in ports.chain(workload.ports.is_empty().then_some(None)) {
-            let (pod, object) = (Arc::clone(&workload.pods[0]), workload.template_object);
-            let labels = describe_pod(chart, &pod, port);
-            targets.add(ScrapeTarget { pod, port, object, labels }, &workload.template["metadata"]);
-        }
-    }
-    targets
-}
-
-fn discover_endpoints(chart: &Chart<'_>, index: &Index) -> ScrapeTargets {
-    let mut targets = ScrapeTargets::default();
-    for (object, source) in chart.objects.iter().enumerate().filter(|(_, object)| object.kind() == "Service") {
-        let key = ObjectKey { namespace: source.namespace().into(), name: source.name().into() };
-        let Some(service) = index.service(&key) else { continue };
-        for port in service.ports.iter().filter(|port| port.transport == Transport::Tcp) {
-            let mut seen = HashSet::new();
-            for endpoint in index.endpoints(service, port, NOW) {
-                let Some(pod) = endpoint.pod.filter(|pod| seen.insert(&pod.workload)) else { continue };
-                let mut labels = describe_pod(chart, pod, Some(endpoint.port));
-                add_metadata(&mut labels, "service", &source.value["metadata"]);
-                for (key, value) in [
-                    ("service_name", &key.name),
-                    ("endpoint_port_name", &port.name),
-                    ("endpointslice_port_name", &port.name),
-                ] {
-                    labels.insert(format!("__meta_kubernetes_{key}"), value.to_string());
-                }
-                let target = ScrapeTarget { pod: Arc::clone(pod), port: Some(endpoint.port), object, labels };
-                targets.add(target, &source.value["metadata"]);
-            }
-        }
-    }
-    targets
-}
-
 impl ScrapeJob<'_> {
     /// Returns the scrape of a target at `port`, unless the job drops the target or calls another address.
-    fn scrape(&self, target: &ScrapeTarget, port: Option<u16>) -> Option<ImpliedCall> {
+    fn scrape(&self, target: &ScrapeTarget<'_>, port: Option<u16>) -> Option<ImpliedCall> {
         let ip = pod_ip(&target.pod);
         let field = |keys: [&str; 2], default| keys.iter().find_map(|key| self.config[key].as_str()).unwrap_or(default);
         let initial = [
@@ -247,8 +119,9 @@ impl ScrapeJob<'_> {
             ("__scheme__", field(["scheme", "scheme"], "http").to_ascii_lowercase()),
             ("__metrics_path__", field(["metrics_path", "path"], "/metrics").to_owned()),
         ];
-        let labels =
-            self.relabeling.apply(&target.labels, initial.map(|(key, value)| (key.to_owned(), value)).into())?;
+        let labels = self
+            .relabeling
+            .apply(|name| target.label(name), initial.map(|(key, value)| (key.to_owned(), value)).into())?;
         let to = labels["__address__"].parse::<SocketAddr>().ok().filter(|to| to.ip() == ip && to.port() != 0)?;
         let wire = if labels["__scheme__"] == "https" { FirstBytes::Tls } else { FirstBytes::Http };
         let dialled = Dialled::pod_ip(&target.pod, to.port());
@@ -300,11 +173,11 @@ fn has_mesh_certificate(config: &Value) -> bool {
 const OWN_CERTIFICATE: &str = "scrapes are not checked where the scraper itself presents Istio's certificate";
 
 /// Returns the scrapes of the jobs in a configuration of Prometheus or of a collector.
-fn follow_config(
+fn follow_config<'c>(
     chart: &Chart<'_>,
     workload: &ChartWorkload<'_>,
     (place, content): (&Place, &str),
-    (pods, endpoints): (&ScrapeTargets, &ScrapeTargets),
+    (pods, endpoints): (&ScrapeTargets<'c>, &ScrapeTargets<'c>),
     report: &mut AnalysisReport,
 ) -> Vec<ImpliedCall> {
     let Ok(document) = serde_saphyr::from_str::<Value>(content) else {
@@ -354,8 +227,9 @@ fn follow_config(
                 namespaces.extend(
                     (discovery["namespaces"]["own_namespace"] == true).then_some(workload.namespace().as_str()),
                 );
-                let is_watched =
-                    |target: &&ScrapeTarget| namespaces.is_empty() || namespaces.contains(&&*target.pod.key.namespace);
+                let is_watched = |target: &&ScrapeTarget<'_>| {
+                    namespaces.is_empty() || namespaces.contains(&&*target.pod.key.namespace)
+                };
                 calls.extend(targets.iter().filter(is_watched).filter_map(|target| job.scrape(target, target.port)));
             }
         }
@@ -363,17 +237,17 @@ fn follow_config(
     calls
 }
 
-fn follow_monitor(
-    chart: &Chart<'_>,
+fn follow_monitor<'c>(
+    chart: &Chart<'c>,
     object: usize,
-    targets: &ScrapeTargets,
+    targets: &ScrapeTargets<'c>,
     clients: &[Client],
     report: &mut AnalysisReport,
 ) -> Vec<ImpliedCall> {
     let monitor = &chart.objects[object];
     let (spec, name) = (&monitor.value["spec"], describe_object(monitor));
     let is_of_pods = monitor.kind().contains("Pod");
-    let mut selected = targets.select(if is_of_pods { "pod" } else { "service" }, &spec["selector"]);
+    let mut selected = targets.select(&spec["selector"]);
     let mut namespaces = read_namespaces(chart, &spec["namespaceSelector"]["matchNames"], monitor.namespace(), report);
     namespaces.extend(namespaces.is_empty().then_some(monitor.namespace()));
     selected
@@ -396,13 +270,12 @@ fn follow_monitor(
             source: Some(ScrapeSource::Endpoint(field, at)),
         };
         let number = ["port", "portNumber", "targetPort"].iter().find_map(|key| port_number(&config[key]));
-        let has_port = |target: &&&ScrapeTarget| {
-            let label =
-                |key: &str| target.labels.get(&format!("__meta_kubernetes_{key}_port_name")).map(String::as_str);
+        let has_port = |target: &&&ScrapeTarget<'_>| {
+            let is_named = |key: &str, name: &str| target.label(key).is_some_and(|own| own == name);
             match (config["port"].as_str(), config["targetPort"].as_str()) {
                 _ if number.is_some() => number == target.port || is_of_pods,
-                (Some(name), _) if !is_of_pods => label("endpoint") == Some(name),
-                (Some(name), _) | (None, Some(name)) => label("pod_container") == Some(name),
+                (Some(name), _) if !is_of_pods => is_named("endpoint_port_name", name),
+                (Some(name), _) | (None, Some(name)) => is_named("pod_container_port_name", name),
                 (None, None) => true,
             }
         };
@@ -417,10 +290,14 @@ fn follow_monitor(
 }
 
 /// Returns the scrapes that the annotations of pods or of Services ask for, with the usual configuration.
-fn follow_annotations(chart: &Chart<'_>, role: &str, targets: &ScrapeTargets, clients: &[Client]) -> Vec<ImpliedCall> {
-    let scrape = |target: &ScrapeTarget| {
-        let annotation =
-            |key: &str| target.labels.get(&format!("__meta_kubernetes_{role}_annotation_prometheus_io_{key}"));
+fn follow_annotations(
+    chart: &Chart<'_>,
+    role: &str,
+    targets: &ScrapeTargets<'_>,
+    clients: &[Client],
+) -> Vec<ImpliedCall> {
+    let scrape = |target: &ScrapeTarget<'_>| {
+        let annotation = |key: &str| target.label(&format!("{role}_annotation_prometheus_io_{key}"));
         let source = &chart.objects[target.object];
         let template = tracer_objects::derive::find_template_pointer(&source.value).unwrap_or_default();
         let pointer = format!("{template}/metadata/annotations/prometheus.io~1scrape");

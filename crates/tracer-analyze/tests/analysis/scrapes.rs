@@ -143,3 +143,54 @@ fn two_scrapes_of_one_port_get_the_same_remedy() {
     assert!(analyze(&objects).errors == 1 && !patches.contains("tlsConfig"), "{patches}");
     assert!(patches.contains("prometheus.io/path: /vars"), "{patches}");
 }
+
+#[test]
+fn a_job_keeps_and_drops_targets_by_each_label_of_the_discovery() {
+    let of_pods = [
+        ("namespace", "apps"),
+        ("pod_name", "web-0"),
+        ("pod_ip", "[0-9.]+"),
+        ("pod_phase", "Running"),
+        ("pod_container_name", "main"),
+        ("pod_container_port_name", "http"),
+        ("pod_container_port_number", "8080"),
+        ("pod_container_port_protocol", "TCP"),
+        ("pod_label_app", "web"),
+        ("pod_labelpresent_app", "true"),
+        ("pod_labelpresent_other", ""),
+        ("pod_annotation_example_com_team", "blue"),
+        ("pod_annotationpresent_example_com_team", "true"),
+        ("pod_annotation_app", ""),
+    ];
+    let of_services = [
+        ("service_name", "all"),
+        ("service_label_example_com_tier", "front"),
+        ("service_labelpresent_example_com_tier", "true"),
+        ("service_annotation_owner", "shop"),
+        ("service_annotationpresent_owner", "true"),
+        ("endpoint_port_name", "http-web"),
+        ("endpointslice_port_name", "http-web"),
+    ];
+    let is_scraped = |role: &str, label: &str, value: &str, action: &str| {
+        let rules =
+            [("pod_container_port_number", "8080", "keep"), (label, value, action)].map(|(key, value, action)| {
+                format!("{{source_labels: [__meta_kubernetes_{key}], regex: '{value}', action: {action}}}")
+            });
+        let job = format!("kubernetes_sd_configs: [{{role: {role}}}], relabel_configs: [{}]", rules.join(", "));
+        let mut objects = prometheus(false, &format!("scrape_configs: [{{job_name: all, {job}}}]"));
+        objects[2]["spec"]["template"]["metadata"]["annotations"] = yaml("{example.com/team: blue}");
+        let mut front = service("all", "{name: http-web, port: 80, targetPort: 8080}");
+        front["spec"]["selector"] = yaml("{app: web}");
+        front["metadata"]["labels"] = yaml("{example.com/tier: front}");
+        front["metadata"]["annotations"] = yaml("{owner: shop}");
+        objects.push(front);
+        !errors(&objects).is_empty()
+    };
+    let without_service = of_services.map(|(label, _)| (label, ""));
+    for (role, own) in [("pod", without_service), ("endpoints", of_services)] {
+        for (label, value) in of_pods.into_iter().chain(own) {
+            let outcomes = ["keep", "drop"].map(|action| is_scraped(role, label, value, action));
+            assert_eq!(outcomes, [true, false], "{label} in the role {role}");
+        }
+    }
+}

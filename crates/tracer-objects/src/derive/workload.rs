@@ -78,7 +78,7 @@ fn find_kind(object: &Value) -> Option<(&'static str, &'static str)> {
 
 /// Returns the kind and the name in the `workloadRef` of an Argo Rollout.
 pub fn find_workload_ref(object: &Value) -> Option<(&str, &str)> {
-    let reference = object["spec"].get("workloadRef").filter(|_| object["kind"] == "Rollout")?;
+    let reference = (object["kind"] == "Rollout").then(|| &object["spec"]["workloadRef"])?;
     reference["kind"].as_str().zip(reference["name"].as_str())
 }
 

@@ -51,6 +51,8 @@ pub struct SourceObject {
     pub value: Value,
     /// The API version, the kind, the namespace and the name. With them, a pass over all objects need not touch `value`.
     head: [Box<str>; 4],
+    /// `None` for a kind that becomes no fact.
+    known_kind: Option<ObjectKind>,
     /// The object as it is written.
     tree: Node,
     document: usize,
@@ -165,7 +167,8 @@ impl SourceObject {
         })?;
         let mut value = schema::convert_object(&tree);
         let [api_version, kind, ..] = read_head(&value);
-        let is_cluster_scoped = match ObjectKind::from_api(&api_version, &kind) {
+        let known_kind = ObjectKind::from_api(&api_version, &kind);
+        let is_cluster_scoped = match known_kind {
             Some(kind) => !kind.is_namespaced(),
             None => kind.starts_with("Cluster") || CLUSTER_SCOPED.contains(&&*kind),
         };
@@ -177,14 +180,16 @@ impl SourceObject {
             }
         }
         let (place, head) = (place.clone(), read_head(&value));
-        Ok(Self { place, line: tree.line, value, head, tree, document, is_appended, template })
+        Ok(Self { place, line: tree.line, value, head, known_kind, tree, document, is_appended, template })
     }
 
     /// Returns an object that a tool makes of this one, with this one's place.
     pub(super) fn derive_object(&self, value: &Value) -> Self {
         let (tree, template) = (Node::from_json(value, self.line), self.template.clone());
         let value = schema::convert_object(&tree);
-        Self { place: self.place.clone(), head: read_head(&value), value, tree, template, is_appended: false, ..*self }
+        let head = read_head(&value);
+        let known_kind = ObjectKind::from_api(&head[0], &head[1]);
+        Self { place: self.place.clone(), head, known_kind, value, tree, template, is_appended: false, ..*self }
     }
 
     /// Frees the memory that only `line_of` and `mistakes` need.
@@ -227,12 +232,12 @@ impl SourceObject {
 
     /// Returns whether the objects of this kind can become facts.
     pub fn is_fact(&self) -> bool {
-        ObjectKind::from_api(self.api_version(), self.kind()).is_some()
+        self.known_kind.is_some()
     }
 
     /// Returns the kind of the object's fact.
     pub fn fact_kind(&self) -> Option<Kind> {
-        ObjectKind::from_api(self.api_version(), self.kind()).map(ObjectKind::fact_kind)
+        self.known_kind.map(ObjectKind::fact_kind)
     }
 
     /// Returns a clean text such as `Service shop/web`.
@@ -299,7 +304,7 @@ impl SourceObject {
     ///
     /// Values of the wrong type and parts past a size limit are listed in `metadata.unread`.
     pub fn decode(&self, istio: &IstioInstallation) -> Result<Option<Object>, FactsError> {
-        let Some(kind) = ObjectKind::from_api(self.api_version(), self.kind()) else {
+        let Some(kind) = self.known_kind else {
             return Ok(Secret::find_announced(self.group(), self.kind(), &self.value).map(Object::Secret));
         };
         // istiod's variable `SHARED_MESH_CONFIG` can name any ConfigMap. But it may be an application's, so its content
