@@ -6,6 +6,7 @@ mod chromium;
 mod fake_daemon;
 mod incident;
 mod recordings;
+mod visit;
 
 use crate::why::flow_records::{Flow, REJECTED, ROUTED, lost, record};
 use crate::why::quiet::{open_flow, visit};

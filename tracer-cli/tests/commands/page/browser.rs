@@ -4,37 +4,14 @@
 mod answers;
 
 use super::chromium::Tab;
-use super::fake_daemon::{FIX_COMMAND, FakeDaemon, PageProcess, STRICT, flow_lines, flow_rejected_by_proxy};
+use super::fake_daemon::{FakeDaemon, PageProcess, STRICT, explanation, flow_lines, flow_rejected_by_proxy};
 use super::incident::open_incident;
+use super::visit::{browse, open_many_flows};
 use crate::why::quiet::visit;
 use serde_json::{Value, json};
 use std::fs;
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-
-const FLOWS: usize = 10_000;
-/// The longest time that a task of the page's main thread may take, in milliseconds. Until a task ends, the page cannot
-/// react to keys or draw a frame.
-const MAX_TASK: f64 = 50.0;
-
-/// Returns the fake daemon's answer to every `explain` request.
-fn explanation() -> String {
-    let answer: Value = json!({
-        "version": "v1", "id": "n1-1-3", "class": "rejected", "reason": "plaintext-to-strict", "cause": "host-is-pod-ip",
-        "security": "none", "basis": "observed", "candidates": [], "explanation": "e", "remedy": "r",
-        "from": {"mesh": "sidecar"}, "to": {"ip": "10.244.1.70", "port": 8080, "mesh": "sidecar"},
-        "steps": [
-            {"at": "source", "says": "the sidecar captures 10.244.1.70:8080", "because": "capture rules of Pod shop/cart-0"},
-            {"at": "source-proxy", "says": "no virtual host for 10.244.1.70: forwarded unchanged (PassthroughCluster)", "because": "ALLOW_ANY (mesh config)"},
-            {"at": "destination-proxy", "says": "shop/web-0, port 8080 (HTTP, Service shop/web), STRICT: no filter chain matches, the proxy resets the connection", "because": "PeerAuthentication istio-system/default"}
-        ],
-        "caveats": ["the mesh configuration (ConfigMap istio) is not among the facts; Istio's defaults are assumed"],
-        "patch": "apiVersion: v1\nkind: Service\nmetadata:\n  name: web-headless\n  namespace: shop\nspec:\n  clusterIP: None\n  selector:\n    app: web\n  ports:\n  - name: port-8080\n    port: 8080\n    protocol: TCP\n",
-        "commands": [FIX_COMMAND],
-        "patched": {"class": "headless-fallback", "reason": "any-host", "security": "mutual-tls"}
-    });
-    answer.to_string()
-}
 
 #[expect(clippy::disallowed_methods, reason = "a switch of this test, not of the product")]
 fn save_screenshot(tab: &mut Tab, name: &str) {
@@ -61,7 +38,7 @@ fn decode_base64(base64: &str) -> Vec<u8> {
     out
 }
 
-/// Prevents tests from running at the same time, because one test measures durations.
+/// Prevents tests from running at the same time, because several browsers would starve each other on a small machine.
 fn lock() -> MutexGuard<'static, ()> {
     static LOCK: Mutex<()> = Mutex::new(());
     // A failed test poisons the lock. The other tests can still use it.
@@ -234,62 +211,17 @@ fn opens_on_the_answer_which_has_the_only_totals() {
 
 #[test]
 #[ignore = "full: 20 s, in a real Chromium"]
-fn shows_scrolls_and_filters_ten_thousand_flows_without_delays() {
+fn shows_scrolls_and_filters_ten_thousand_flows() {
     let _lock = lock();
-    let daemon = FakeDaemon::start(flow_lines(0, FLOWS), explanation());
-    let page = PageProcess::open_since_start(&daemon);
-    let mut tab = open_tab(&page, "#view=flows");
-    let sender = daemon.clients.recv().unwrap();
-    tab.until("document.getElementById('count').textContent.startsWith('10,000 records')");
-    let paint = tab.eval("performance.getEntriesByName('first-contentful-paint')[0].startTime").as_f64().unwrap();
+    let (daemon, page, mut tab) = open_many_flows();
     let rows = tab.eval("document.querySelectorAll('.row').length").as_u64().unwrap();
     assert!(rows < 80, "{rows} rows for 10,000 flows");
     save_screenshot(&mut tab, "flows-light");
-    tab.start_task_timing();
-
-    // Scroll through the whole list while new flows arrive.
-    let mut number = FLOWS;
-    for round in 0..20 {
-        sender.send(flow_lines(number, number + 100)).unwrap();
-        number += 100;
-        let to = if round % 2 == 0 { "list.scrollHeight" } else { "0" };
-        tab.eval(&format!(
-            "new Promise((done) => {{ const list = document.getElementById('list'); const [from, to] = [list.scrollTop, {to}]; \
-             let step = 0; const go = () => {{ step += 1; list.scrollTop = from + (to - from) * step / 20; \
-             if (step < 20) requestAnimationFrame(go); else done(); }}; go(); }})"
-        ));
-    }
-    tab.until("document.getElementById('count').textContent.startsWith('12,000 records')");
-    // Each letter changes the filter.
-    tab.press("/");
-    for letter in "web-0 class:rejected".chars() {
-        tab.type_in(&letter.to_string());
-    }
-    tab.until("document.getElementById('count').textContent.includes('hidden by the filter')");
-    let found = count_text(&mut tab);
-    tab.press("Escape");
-    for view in ["2", "3", "1"] {
-        tab.press(view);
-        if view == "2" {
-            answers::wait_for_answer(&mut tab);
-        }
-        tab.eval("new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)))");
-    }
-    assert!(tab.eval("location.hash").as_str().unwrap().contains("class%3Arejected"), "{found}");
+    browse(&daemon, &mut tab);
+    assert!(tab.eval("location.hash").as_str().unwrap().contains("class%3Arejected"), "{}", count_text(&mut tab));
     let other_requests: Vec<_> = tab.requested_urls().into_iter().filter(|url| !url.starts_with(&page.url)).collect();
     assert_eq!(other_requests, [""; 0], "the page sends requests only to its own server");
     assert_eq!(tab.errors(), [""; 0]);
-    // Compare `MAX_TASK` with each task's processor time. Its elapsed time would also include waiting for other
-    // processes.
-    let tasks = tab.stop_task_timing();
-    let longest = tasks.iter().map(|(processor, _)| *processor).fold(0.0, f64::max);
-    let slow = tasks.iter().filter(|(_, elapsed)| *elapsed > MAX_TASK).count();
-    println!(
-        "first paint {paint:.0} ms; {} tasks, the longest {longest:.1} ms, {slow} over {MAX_TASK} ms of elapsed time; found: {found}",
-        tasks.len()
-    );
-    assert!(tasks.len() > 1000 && longest < MAX_TASK, "{} tasks, the longest {longest} ms", tasks.len());
-    assert!(paint < 1000.0, "first paint after {paint} ms");
 }
 
 #[test]

@@ -19,7 +19,7 @@ pub(crate) struct Tab {
     session: String,
     request_count: u64,
     /// The DevTools events that arrived while `send` waited for the answer to a request.
-    events: VecDeque<Value>,
+    pub(crate) events: VecDeque<Value>,
     _dir: tempfile::TempDir,
 }
 
@@ -31,7 +31,7 @@ impl Tab {
         for pipe in [&request_pipe, &message_pipe] {
             mknodat(CWD, pipe, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
         }
-        // One of the tests measures durations, so the browser gets a high priority. Chromium expects the two pipes as
+        // A benchmark measures durations, so the browser gets a high priority. Chromium expects the two pipes as
         // its file descriptors 3 and 4.
         let browser = Command::new("sh")
             .args([
@@ -114,39 +114,6 @@ impl Tab {
         self.call("Input.insertText", &json!({"text": text}));
     }
 
-    /// Starts to measure the tasks of the page's main thread.
-    pub(crate) fn start_task_timing(&mut self) {
-        let config = json!({"traceConfig": {"includedCategories": ["toplevel", "__metadata"]}});
-        self.call_browser("Tracing.start", &config);
-    }
-
-    /// Returns the processor time and the elapsed time of each task, in milliseconds.
-    pub(crate) fn stop_task_timing(&mut self) -> Vec<(f64, f64)> {
-        self.events.clear();
-        self.call_browser("Tracing.end", &json!({}));
-        while !self.events.iter().any(|event| event["method"] == "Tracing.tracingComplete") {
-            let event = self.next_message();
-            self.events.push_back(event);
-        }
-        let all: Vec<&Value> =
-            self.events.iter().filter_map(|event| event["params"]["value"].as_array()).flatten().collect();
-        let is_main_thread =
-            |event: &&&Value| event["name"] == "thread_name" && event["args"]["name"] == "CrRendererMain";
-        let main_threads: Vec<_> =
-            all.iter().filter(is_main_thread).map(|event| (&event["pid"], &event["tid"])).collect();
-        let tasks = all.iter().filter(|event| {
-            event["name"].as_str().is_some_and(|name| name.ends_with("RunTask"))
-                && main_threads.contains(&(&event["pid"], &event["tid"]))
-        });
-        let ms = |time: &Value| time.as_f64().map(|micros| micros / 1e3);
-        tasks
-            .filter_map(|task| {
-                let elapsed = ms(&task["dur"])?;
-                Some((ms(&task["tdur"]).unwrap_or(elapsed), elapsed))
-            })
-            .collect()
-    }
-
     /// Returns all URLs that the page has requested.
     pub(crate) fn requested_urls(&mut self) -> Vec<String> {
         // Make a dummy request. While `send` waits for the answer, it moves all pending events into `self.events`.
@@ -177,12 +144,8 @@ impl Tab {
         self.send(method, params, &session)
     }
 
-    /// Sends a request to the browser itself.
-    fn call_browser(&mut self, method: &str, params: &Value) -> Value {
-        self.send(method, params, "")
-    }
-
-    fn send(&mut self, method: &str, params: &Value, session: &str) -> Value {
+    /// An empty `session` addresses the browser itself.
+    pub(crate) fn send(&mut self, method: &str, params: &Value, session: &str) -> Value {
         self.request_count += 1;
         let mut message = json!({"id": self.request_count, "method": method, "params": *params});
         if !session.is_empty() {
@@ -201,7 +164,7 @@ impl Tab {
         }
     }
 
-    fn next_message(&mut self) -> Value {
+    pub(crate) fn next_message(&mut self) -> Value {
         let mut message = Vec::new();
         self.messages.read_until(0, &mut message).unwrap();
         assert_eq!(message.pop(), Some(0), "the browser must keep running and end each message with a zero byte");

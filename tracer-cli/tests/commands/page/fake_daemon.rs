@@ -26,6 +26,25 @@ pub(crate) const FIX_COMMAND: &str = "kubectl create -f - <<'EOF'\nkind: Service
 /// A PeerAuthentication that rejects plaintext to all pods of its namespace.
 pub(crate) const STRICT: &str = "apiVersion: security.istio.io/v1\nkind: PeerAuthentication\nmetadata:\n  name: default\nspec:\n  mtls:\n    mode: STRICT\n";
 
+/// Returns an answer to `explain` requests.
+pub(crate) fn explanation() -> String {
+    let answer: Value = json!({
+        "version": "v1", "id": "n1-1-3", "class": "rejected", "reason": "plaintext-to-strict", "cause": "host-is-pod-ip",
+        "security": "none", "basis": "observed", "candidates": [], "explanation": "e", "remedy": "r",
+        "from": {"mesh": "sidecar"}, "to": {"ip": "10.244.1.70", "port": 8080, "mesh": "sidecar"},
+        "steps": [
+            {"at": "source", "says": "the sidecar captures 10.244.1.70:8080", "because": "capture rules of Pod shop/cart-0"},
+            {"at": "source-proxy", "says": "no virtual host for 10.244.1.70: forwarded unchanged (PassthroughCluster)", "because": "ALLOW_ANY (mesh config)"},
+            {"at": "destination-proxy", "says": "shop/web-0, port 8080 (HTTP, Service shop/web), STRICT: no filter chain matches, the proxy resets the connection", "because": "PeerAuthentication istio-system/default"}
+        ],
+        "caveats": ["the mesh configuration (ConfigMap istio) is not among the facts; Istio's defaults are assumed"],
+        "patch": "apiVersion: v1\nkind: Service\nmetadata:\n  name: web-headless\n  namespace: shop\nspec:\n  clusterIP: None\n  selector:\n    app: web\n  ports:\n  - name: port-8080\n    port: 8080\n    protocol: TCP\n",
+        "commands": [FIX_COMMAND],
+        "patched": {"class": "headless-fallback", "reason": "any-host", "security": "mutual-tls"}
+    });
+    answer.to_string()
+}
+
 /// A socket that answers like a daemon. Its facts lack the namespace `deleted`.
 pub(crate) struct FakeDaemon {
     dir: tempfile::TempDir,

@@ -6,21 +6,13 @@ use crate::page::chromium::Tab;
 use crate::page::fake_daemon::PageProcess;
 use crate::page::incident::{REMEDY, list_records, open_incident, survey_path};
 use crate::page::recordings::{Recording, find_recordings};
+use crate::page::visit::wait_for_answer;
 use crate::why::flow_records::{answer, command, time};
 use serde_json::{Value, json};
 
 /// Defines `texts(selector, root)`.
 const TEXTS: &str =
     "const texts = (name, root = document) => [...root.querySelectorAll(name)].map((own) => own.textContent);";
-
-/// Waits for the answer, however long the server takes.
-pub(super) fn wait_for_answer(tab: &mut Tab) {
-    tab.until("document.getElementById('view-why').hasAttribute('aria-busy')");
-    tab.eval(
-        "new Promise((done) => { const look = () => document.getElementById('view-why').ariaBusy === 'false' ? done() \
-         : setTimeout(look, 10); look(); })",
-    );
-}
 
 fn read_texts(tab: &mut Tab, selector: &str) -> Value {
     tab.eval(&format!("{{ {TEXTS} texts('{selector}') }}"))
