@@ -39,6 +39,8 @@ pub(crate) enum BenchTask {
     Ambient(BenchFlags),
     /// Measure what 10,000 NetworkPolicies cost the daemon and `explain`, beside a released version
     NetworkPolicy(BenchFlags),
+    /// Measure `explain` with 10,000 policies of Cilium and of Calico, beside as many NetworkPolicies
+    PluginPolicy(BenchFlags),
     /// Measure how often `impact --base` fails a harmless edit of manifests, or misses a breaking one
     Guard(BenchFlags),
 }
@@ -68,6 +70,7 @@ pub(crate) fn start_benchmark(workspace: &Workspace, task: &BenchTask) -> Result
         BenchTask::Grpc(flags) => ("grpc", flags, &Part::DEMO),
         BenchTask::Gateway(flags) => ("gateway", flags, &[Part::MeshPrograms]),
         BenchTask::Ambient(flags) => ("ambient", flags, &[Part::Nginx, Part::Musl]),
+        BenchTask::PluginPolicy(flags) => ("plugin-policy", flags, &[]),
         BenchTask::NetworkPolicy(flags) => {
             ("network-policy", flags, &[Part::MeshPrograms, Part::KubernetesApi, Part::IstioCrds])
         }

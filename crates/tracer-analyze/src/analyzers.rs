@@ -7,6 +7,7 @@ mod destinations;
 mod named;
 mod outside;
 mod peers;
+mod plugin;
 mod policies;
 mod relabel;
 pub(crate) mod routes;
@@ -23,7 +24,7 @@ use crate::report::AnalysisReport;
 type Analyzer = fn(&Evidence<'_>, &mut AnalysisReport) -> Vec<ImpliedCall>;
 
 /// If several analyzers are equally sure of a call, the first one describes it.
-const ANALYZERS: [Analyzer; 9] = [
+const ANALYZERS: [Analyzer; 10] = [
     routes::find_calls,
     applications::find_calls,
     named::find_calls,
@@ -32,6 +33,7 @@ const ANALYZERS: [Analyzer; 9] = [
     outside::find_calls,
     services::find_calls,
     ambient::report_findings,
+    plugin::report_gaps,
     startup::report_findings,
 ];
 

@@ -8,8 +8,9 @@ use crate::input_gaps::InputGaps;
 use crate::report::{AnalysisReport, list_names, new_finding};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use tracer_api::{ManifestPlace, Severity};
+use tracer_api::{Gap, ManifestPlace, Severity};
 use tracer_istio::assumed::API_SERVER_ADDRESS;
+use tracer_istio::gap::GapKind;
 use tracer_istio::mesh::facts::{
     AuthorityRef, BackendTlsPolicy, ControlPlane, Delta, Fact, INJECTOR_NAME, InjectionWebhook, Kind, Labels,
     MeshConfig, MeshConfigMap, Namespace, Node, ObjectKey, Pod, ServiceKind, Workload, name_for_revision,
@@ -224,7 +225,12 @@ fn lower_object(
     };
     if let Some(unread) = delta.as_ref().filter(|own| !own.fact().is_some_and(is_ignored_route)).and_then(Delta::unread)
     {
-        report.add_unread(object, &unread.to_string());
+        // A newer plugin may accept the value. The calls that depend on it have a gap.
+        if object.fact_kind().is_some_and(Kind::is_of_plugin) {
+            report.add_gap_if(false, Gap::new(GapKind::UnreadValue, unread.to_string()));
+        } else {
+            report.add_unread(object, &unread.to_string());
+        }
     }
     Ok(delta)
 }

@@ -64,7 +64,9 @@ enum ConnectSign {
 impl PolicyJudge {
     /// Notes a change of the facts. Call this before the index applies it.
     pub(crate) fn note_facts(&mut self, index: &Index, at: Ktime, delta: &Delta) {
-        let is_relevant = |kind: Kind| (kind.is_network_policy() || kind == Kind::Namespace) && index.is_synced(kind);
+        let is_relevant = |kind: Kind| {
+            (kind.is_network_policy() || kind.is_of_plugin() || kind == Kind::Namespace) && index.is_synced(kind)
+        };
         let key = match delta {
             Delta::Remove(kind, key) if is_relevant(*kind) => key.clone(),
             Delta::Upsert(fact) | Delta::UpsertPartly(fact, _) if is_relevant(fact.kind()) => fact.key(),
@@ -81,7 +83,11 @@ impl PolicyJudge {
 
     /// Corrects the verdict of a failed connect that a policy denies, or notes that a denied connection worked.
     pub(crate) fn judge(&mut self, index: &Index, record: &mut FlowRecord) {
-        if !index.may_have_network_policies() {
+        if lacks_service_port(index, record) {
+            record.verdict.causes = Causes::from_slice(&[Cause::PortNotInService]);
+            return;
+        }
+        if !index.may_have_network_policies() || blame_http_rule(index, record) {
             return;
         }
         match find_sign(record) {
@@ -96,7 +102,14 @@ impl PolicyJudge {
         let checks: Vec<_> = connections.into_iter().map(|connection| connection.check(index)).collect();
         // kube-proxy may have chosen any endpoint, so one denied endpoint explains the failure.
         let denials = checks.iter().filter_map(|check| Some((check, find_confirmed_side(check, sign)?)));
-        let Some((check, side)) = denials.clone().min_by_key(|(_, side)| side.direction) else { return };
+        let Some((check, side)) = denials.clone().min_by_key(|(_, side)| side.direction) else {
+            if sign != ConnectSign::Unanswered
+                && let Some(doubt) = checks.iter().flat_map(|check| check.describe_doubts(index)).next()
+            {
+                add_line(record, doubt);
+            }
+            return;
+        };
         if !is_exact && denials.count() < checks.len() {
             return;
         }
@@ -104,23 +117,10 @@ impl PolicyJudge {
         if sign == ConnectSign::Unanswered && self.unenforced(record.at).is_some() {
             return add_line(record, format!("{denial}; but the network plugin seems not to enforce policies"));
         }
-        let (reason, cause) = (Reason::NetworkPolicyDenied, side.cause());
-        record.verdict = Verdict {
-            class: Class::Rejected,
-            reason: Some(reason),
-            causes: Causes::from_slice(&[cause]),
-            kernel: None,
-            security: Security::Unknown,
-            basis: Basis::Observed,
-            candidates: Vec::new(),
-        };
-        record.ended_at = Some(Component::Network);
-        record.simulation.remaining = smallvec![CandidateReason { reason, cause: Some(cause) }];
         let client = check.connection.from.pod().filter(|_| record.traffic == Traffic::ControlPlane);
         let is_cut = client.is_some_and(|pod| find_cut_lifelines(index, pod).iter().any(CutLifeline::is_of_istiod));
         let cut = if is_cut { " The proxy is cut off from istiod." } else { "" };
-        let failure = record.failure.get_or_insert_with(|| Box::new(Failure::without_answer(record.simulation.as_of)));
-        failure.details = format!("{}.{cut}", check.describe_denial(index, side));
+        set_denied(record, side.cause(), format!("{}.{cut}", check.describe_denial(index, side)));
         add_line(record, denial);
     }
 
@@ -149,6 +149,55 @@ impl PolicyJudge {
         let count = self.unenforced(record.at).map_or(0, |sign| sign.count) + 1;
         self.unenforced = Some(UnenforcedPolicies { count, at: record.at, example });
     }
+}
+
+fn set_denied(record: &mut FlowRecord, cause: Cause, details: String) {
+    let reason = Reason::NetworkPolicyDenied;
+    record.verdict = Verdict {
+        class: Class::Rejected,
+        reason: Some(reason),
+        causes: Causes::from_slice(&[cause]),
+        kernel: None,
+        security: Security::Unknown,
+        basis: Basis::Observed,
+        candidates: Vec::new(),
+    };
+    record.ended_at = Some(Component::Network);
+    record.simulation.remaining = smallvec![CandidateReason { reason, cause: Some(cause) }];
+    record.failure.get_or_insert_with(|| Box::new(Failure::without_answer(record.simulation.as_of))).details = details;
+}
+
+/// Returns whether the node has ended a connect to a port that the called Service lacks. kube-proxy's nftables mode
+/// rejects it just as the enforcer of a policy would.
+fn lacks_service_port(index: &Index, record: &FlowRecord) -> bool {
+    let is_by_node = matches!(
+        (record.verdict.reason, record.verdict.cause()),
+        (Some(Reason::Refused | Reason::Dropped), None | Some(Cause::IcmpPortUnreachable))
+    );
+    is_by_node
+        && find_wire_leg(record).is_some_and(|LegRecord { server, .. }| {
+            let owner = index.address_owner(server.ip, record.simulation.as_of);
+            owner.kubernetes_service().is_some() && index.forwarded_port(owner, server.port).is_none()
+        })
+}
+
+/// Corrects the verdict on a failed TLS handshake that Cilium's proxy has read as HTTP. Returns whether it did.
+fn blame_http_rule(index: &Index, record: &mut FlowRecord) -> bool {
+    use Reason as R;
+    if !matches!(record.verdict.reason, Some(R::MeshHandshakeFailed | R::TlsHandshakeFailed | R::TlsToPlaintextPort)) {
+        return false;
+    }
+    let mut denials = find_connections(index, record).0.into_iter().map(|connection| {
+        let check = connection.check(index).with_payload(false);
+        check
+            .denial()
+            .filter(|side| side.cause() == Cause::PolicyHttpRule)
+            .map(|side| check.describe_denial(index, side))
+    });
+    let Some(denial) = denials.next().flatten().filter(|_| denials.all(|other| other.is_some())) else { return false };
+    set_denied(record, Cause::PolicyHttpRule, format!("{denial}."));
+    add_line(record, denial);
+    true
 }
 
 /// Requests the policies of a flow's client, if they may explain its verdict. Those of the server come with its pod,
@@ -191,7 +240,7 @@ pub(crate) fn request_for_drop(index: &Index, dropped: &DroppedSegment) -> bool 
     let misses = index.count_misses();
     index.need_network_policies(&pod.key.namespace);
     // The source address may be forged, so it is looked up only if a policy can make a difference.
-    let has_policies = index.count_misses() != misses || index.network_policies(&pod.key.namespace).next().is_some();
+    let has_policies = index.count_misses() != misses || index.has_policies_for(&pod.key.namespace);
     has_policies && index.need_client(dropped.source.ip, dropped.at) || index.count_misses() != misses
 }
 
@@ -262,7 +311,11 @@ fn find_confirmed_side<'c, 'a>(check: &'c WireCheck<'a>, sign: ConnectSign) -> O
         SideDecision::Doubtful(PolicyDoubt::ProbeAddress(_)) => true,
         SideDecision::Doubtful(PolicyDoubt::BlockCoversPod(_)) => sign == ConnectSign::PluginDrop,
         SideDecision::Doubtful(
-            PolicyDoubt::HostNetwork(_) | PolicyDoubt::Node(_) | PolicyDoubt::NodePort | PolicyDoubt::PluginPolicy,
+            PolicyDoubt::HostNetwork(_)
+            | PolicyDoubt::Node(_)
+            | PolicyDoubt::NodePort
+            | PolicyDoubt::Unsimulated(_)
+            | PolicyDoubt::SamePriority,
         ) => sign != ConnectSign::Unanswered,
         _ => false,
     };
@@ -361,7 +414,7 @@ mod tests {
 
     fn policy(denies_ingress: bool) -> Delta {
         let (pods, ingress) = (LabelSelector::default(), denies_ingress.then(Vec::new));
-        let policy = NetworkPolicy { key: key(), pods, ingress, egress: Some(Vec::new()), is_partial: false };
+        let policy = NetworkPolicy::new(key(), pods, ingress, Some(Vec::new()));
         Delta::Upsert(Box::new(Fact::NetworkPolicy(policy)))
     }
 

@@ -92,6 +92,7 @@ gap_kinds! {
     Waypoint = "waypoint": NotSimulated "The call depends on the Gateway of a waypoint." "check the Gateway's status and its allowedRoutes";
     Policies = "policies": NotSimulated "The decision of a policy is unknown." "describe the request to `mesh-tracer explain`, or make the call";
     NetworkPolicy = "network-policy": NotSimulated "The decision of a network policy is unknown." "read that policy, or make the call";
+    NetworkPlugin = "network-plugin": NotSimulated "A setting of the network plugin conflicts with Istio." "change that setting";
     Lifeline = "lifeline": NotSimulated "A pod is cut off from istiod or DNS." "restore that connection";
     Server = "server": NotSimulated "The application probably expects another protocol or port." "check what the server expects";
     ServerFirst = "server-first": NotSimulated "The server of this port usually sends first." "ask with `--send none`";

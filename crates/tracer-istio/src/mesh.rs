@@ -46,6 +46,7 @@ pub(crate) mod gateway_api;
 pub mod hosts;
 pub mod index;
 pub mod network_policy;
+pub mod plugin;
 pub(crate) mod path;
 pub mod peer_authentication;
 pub(crate) mod port_hints;

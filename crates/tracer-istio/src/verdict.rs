@@ -87,6 +87,8 @@ codes! {
         ConnectionTooOld = "connection-too-old",
         /// istiod has not pushed the mutual TLS of a headless Service whose endpoints appeared after it.
         MtlsNotPushed = "mtls-not-pushed",
+        /// The network plugin replaced the address of a Service in `connect()`.
+        SocketLoadBalancing = "socket-load-balancing",
         ProxyUid = "proxy-uid",
         SourcePortExcluded = "source-port-excluded",
         SourceRangeExcluded = "source-range-excluded",
@@ -209,6 +211,10 @@ codes! {
         PolicyIngress = "policy-ingress",
         /// For `network-policy-denied`: the policies of a pod in ambient mode do not admit its node's probes.
         ProbeAddress = "probe-address",
+        /// For `network-policy-denied`: the proxy of the network plugin reads the connection as HTTP.
+        PolicyHttpRule = "policy-http-rule",
+        /// For `refused` and `dropped`: the called Service lacks the port.
+        PortNotInService = "port-not-in-service",
         /// For `dns-name-not-found`, like the next eight.
         ServiceMissing = "service-missing",
         ServiceInOtherNamespace = "service-in-other-namespace",
@@ -320,7 +326,9 @@ impl Verdict {
     /// Returns the text for users. `is_outside` means that no pod, node or Service has the destination address.
     pub fn text(&self, is_outside: bool) -> VerdictText {
         match (self.reason, self.kernel.as_deref()) {
-            (Some(Reason::Dropped), Some(kernel)) => drop_reason_text(kernel),
+            (Some(Reason::Dropped), Some(kernel)) if self.cause() != Some(Cause::PortNotInService) => {
+                drop_reason_text(kernel)
+            }
             (Some(reason), _) if is_outside => reason_text_outside(reason, self.cause()),
             (Some(reason), _) => reason_text(reason, self.cause()),
             (None, _) if self.class == Class::Rejected && self.candidates.is_empty() => texts::UNEXPLAINED,

@@ -7,6 +7,7 @@
 //!
 //! | step | decision | simulated by | rule |
 //! |---|---|---|---|
+//! | S0 | Does `connect()` replace the address? | `plugin` | `mesh::plugin` |
 //! | S1 | Does a proxy capture the connection? | `source::simulate` | `mesh::capture` |
 //! | S2 | Which listener accepts it? | `SourceProxy::choose_listener` | `mesh::xds::listener` |
 //! | S3 | Does the listener wait for the first bytes? | `SourceProxy::choose_filter_chain` | `first_bytes` |
@@ -31,6 +32,7 @@
 pub mod outcome;
 
 mod context;
+mod plugin;
 mod source;
 mod route;
 mod backend_tls;
@@ -53,6 +55,8 @@ mod causes;
 mod caveats;
 mod left_out;
 mod unsimulated;
+
+pub use plugin::find_probe_conflict;
 
 use crate::mesh::index::Index;
 use crate::mesh::network_policy::WireConnection;
@@ -91,11 +95,9 @@ pub fn find_wire_connections(index: &Index, call: &Call, as_of: Ktime) -> Vec<Wi
 }
 
 fn simulate<T: Trace>(index: &Index, call: &Call, as_of: Ktime, policies: PolicyUse<'_>) -> Outcomes {
-    let mut outcomes = Outcomes::new();
     let context = CallContext::new(index, call, as_of, policies);
     match context.normalize_call() {
-        Some(call) => source::simulate(&CallContext { call: &call, ..context }, T::default(), &mut outcomes),
-        None => source::simulate(&context, T::default(), &mut outcomes),
+        Some(call) => plugin::simulate::<T>(&CallContext { call: &call, ..context }),
+        None => plugin::simulate::<T>(&context),
     }
-    outcomes
 }

@@ -16,6 +16,8 @@ mod limits;
 mod managed_by;
 mod marks;
 mod network_policy;
+mod plugin_config;
+mod plugin_policy;
 mod pod;
 mod route_effects;
 mod security;
@@ -28,12 +30,12 @@ pub(crate) use values::to_labels;
 
 use crate::IstioInstallation;
 use crate::object::{ClusterEvent, Metadata, Object, ObjectKind, ObjectRef};
-use network_policy::lower_plugin_policy;
 use std::collections::HashSet;
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use tracer_istio::mesh::facts::{Delta, Fact, Kind, ObjectKey, OnDemandChange, UnreadObject, UnreadValue};
 use tracer_istio::mesh::index::Index;
+use tracer_istio::mesh::plugin::CILIUM_NAMESPACES;
 use values::{ValueParser, parse_time, to_name};
 
 /// An object that cannot become a fact, because its name or its namespace is missing.
@@ -153,15 +155,10 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
         Object::ProxyConfig(o) => Some(Fact::ProxyConfig(extensions::lower_proxy_config(o))),
         Object::MutatingWebhookConfiguration(o) => injector::lower_webhook(o, values).map(Fact::RevisionTag),
         Object::NetworkPolicy(o) => Some(Fact::NetworkPolicy(network_policy::lower_network_policy(o, values))),
-        Object::AdminNetworkPolicy(o) => Some(Fact::AdminNetworkPolicy(lower_plugin_policy(o, values))),
-        Object::BaselineAdminNetworkPolicy(o) => Some(Fact::BaselineAdminNetworkPolicy(lower_plugin_policy(o, values))),
-        Object::ClusterNetworkPolicy(o) => Some(Fact::ClusterNetworkPolicy(lower_plugin_policy(o, values))),
-        Object::CiliumNetworkPolicy(o) => Some(Fact::CiliumNetworkPolicy(lower_plugin_policy(o, values))),
-        Object::CiliumClusterwideNetworkPolicy(o) => {
-            Some(Fact::CiliumClusterwideNetworkPolicy(lower_plugin_policy(o, values)))
-        }
-        Object::CalicoNetworkPolicy(o) => Some(Fact::CalicoNetworkPolicy(lower_plugin_policy(o, values))),
-        Object::CalicoGlobalNetworkPolicy(o) => Some(Fact::CalicoGlobalNetworkPolicy(lower_plugin_policy(o, values))),
+        tracer_istio::plugin_policy!(Object(o)) => plugin_policy::lower_policy(reference.kind.fact_kind(), o, values),
+        Object::CalicoTier(o) => plugin_config::lower_tier(o, values).map(Fact::CalicoTier),
+        Object::CiliumConfig(o) => Some(Fact::CiliumConfig(plugin_config::lower_cilium(o, values))),
+        Object::FelixConfiguration(o) => Some(Fact::FelixConfiguration(plugin_config::lower_felix(o, values))),
         Object::DestinationRule(o) => Some(Fact::DestinationRule(istio::lower_destination_rule(o, values))),
         Object::ServiceEntry(o) => Some(Fact::ServiceEntry(istio::lower_service_entry(o, values))),
         Object::Sidecar(o) => Some(Fact::Sidecar(istio::lower_sidecar(o, values))),
@@ -180,10 +177,12 @@ fn lower_object(object: &Object, installation: &IstioInstallation) -> Result<Opt
     }))
 }
 
-/// Returns the key of the object's fact, or `None` for a ConfigMap or Deployment outside the chosen namespace.
+/// Returns the key of the object's fact, or `None` for settings with another name or namespace than counts.
 fn fact_key(object: &ObjectRef, istio: &IstioInstallation) -> Option<ObjectKey> {
     let ObjectRef { kind, namespace, name } = object;
-    let is_excluded = kind.is_of_control_plane() && !istio.reads_namespace(namespace);
+    let is_excluded = kind.is_of_control_plane() && !istio.reads_namespace(namespace)
+        || kind.only_name().is_some_and(|only| only != name)
+        || *kind == ObjectKind::CiliumConfig && !CILIUM_NAMESPACES.contains(&&**namespace);
     (!is_excluded).then(|| ObjectKey { namespace: to_name(namespace), name: to_name(name) })
 }
 

@@ -16,6 +16,7 @@ mod istiod;
 mod kubernetes;
 mod limits;
 mod network_policy;
+mod plugin;
 mod protobuf;
 mod repair;
 mod route_effects;
@@ -31,6 +32,7 @@ pub use istiod::*;
 pub use kubernetes::*;
 pub use limits::*;
 pub use network_policy::*;
+pub use plugin::*;
 pub use protobuf::{ProtobufList, ProtobufMessage, ResponseContent};
 pub use route_effects::*;
 
@@ -284,27 +286,31 @@ declare_kinds! {
     NetworkPolicy -> NetworkPolicy {
         group: "networking.k8s.io", plural: "networkpolicies", namespaced: true, required: &[], field_kib: 256,
     }
-    // Only the selectors of these policies are stored.
     AdminNetworkPolicy -> AdminNetworkPolicy {
-        group: ADMIN_POLICIES, plural: "adminnetworkpolicies", namespaced: false, required: &[], field_kib: 16,
+        group: ADMIN_POLICIES, plural: "adminnetworkpolicies", namespaced: false, required: &[], field_kib: 512,
     }
     BaselineAdminNetworkPolicy -> BaselineAdminNetworkPolicy {
-        group: ADMIN_POLICIES, plural: "baselineadminnetworkpolicies", namespaced: false, required: &[], field_kib: 16,
+        group: ADMIN_POLICIES, plural: "baselineadminnetworkpolicies", namespaced: false, required: &[], field_kib: 512,
     }
     ClusterNetworkPolicy -> ClusterNetworkPolicy {
-        group: ADMIN_POLICIES, plural: "clusternetworkpolicies", namespaced: false, required: &[], field_kib: 16,
+        group: ADMIN_POLICIES, plural: "clusternetworkpolicies", namespaced: false, required: &[], field_kib: 512,
     }
     CiliumNetworkPolicy -> CiliumNetworkPolicy {
-        group: CILIUM, plural: "ciliumnetworkpolicies", namespaced: true, required: &[], field_kib: 16,
+        group: CILIUM, plural: "ciliumnetworkpolicies", namespaced: true, required: &[], field_kib: 512,
     }
     CiliumClusterwideNetworkPolicy -> CiliumClusterwideNetworkPolicy {
-        group: CILIUM, plural: "ciliumclusterwidenetworkpolicies", namespaced: false, required: &[], field_kib: 16,
+        group: CILIUM, plural: "ciliumclusterwidenetworkpolicies", namespaced: false, required: &[], field_kib: 512,
     }
     CalicoNetworkPolicy -> CalicoNetworkPolicy {
-        group: CALICO, plural: "networkpolicies", namespaced: true, required: &[], field_kib: 16,
+        group: CALICO, plural: "networkpolicies", namespaced: true, required: &[], field_kib: 512,
     }
     CalicoGlobalNetworkPolicy -> CalicoGlobalNetworkPolicy {
-        group: CALICO, plural: "globalnetworkpolicies", namespaced: false, required: &[], field_kib: 16,
+        group: CALICO, plural: "globalnetworkpolicies", namespaced: false, required: &[], field_kib: 512,
+    }
+    CalicoTier -> CalicoTier { group: CALICO, plural: "tiers", namespaced: false, required: &[], field_kib: 16 }
+    CiliumConfig -> CiliumConfig { group: CORE, plural: "configmaps", namespaced: true, required: &[], field_kib: 64 }
+    FelixConfiguration -> FelixConfiguration {
+        group: CALICO, plural: "felixconfigurations", namespaced: false, required: &[], field_kib: 64,
     }
     Pod -> Pod { group: CORE, plural: "pods", namespaced: true, required: &[], field_kib: 16 }
     // This row stays the last one, so that `ALL` lacks it.
@@ -317,7 +323,24 @@ impl ObjectKind {
 
     /// Returns the value of the field `kind` in the API.
     pub fn api_name(self) -> &'static str {
-        self.name().trim_start_matches("Calico").trim_start_matches("Istio")
+        match self {
+            Self::CiliumConfig => Self::ConfigMap.name(),
+            _ => self.name().trim_start_matches("Calico").trim_start_matches("Istio"),
+        }
+    }
+
+    /// Returns the name of the one object of this kind that is read, if the others are not.
+    pub fn only_name(self) -> Option<&'static str> {
+        match self {
+            Self::CiliumConfig => Some("cilium-config"),
+            Self::FelixConfiguration => Some("default"),
+            _ => None,
+        }
+    }
+
+    /// Returns the kind as which the object of this kind and name is read.
+    pub(crate) fn for_name(self, name: &str) -> Self {
+        if self == Self::ConfigMap && Self::CiliumConfig.only_name() == Some(name) { Self::CiliumConfig } else { self }
     }
 
     /// Returns the kind with this `apiVersion` and `kind`, or `None` if its objects are not read.
@@ -352,6 +375,7 @@ impl ObjectKind {
             self,
             Self::TrafficExtension | Self::BackendTLSPolicy | Self::ProxyConfig | Self::MutatingWebhookConfiguration
         ) || self.fact_kind().is_network_policy()
+            || self.fact_kind().is_of_plugin()
             || self.is_of_gateways()
     }
 
@@ -417,7 +441,11 @@ impl fmt::Display for ObjectKind {
 
 impl fmt::Display for ObjectRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kind = if self.kind.is_of_gateways() { self.kind.api_name() } else { self.kind.name() };
+        let kind = if self.kind.is_of_gateways() || self.kind == ObjectKind::CiliumConfig {
+            self.kind.api_name()
+        } else {
+            self.kind.name()
+        };
         match &*self.namespace {
             _ if self.name.is_empty() => write!(f, "{kind} without a name"),
             "" => write!(f, "{kind} {}", self.name),

@@ -5,6 +5,7 @@
 //! a ratio of two connection rates.
 
 pub(crate) mod network_policy;
+pub(crate) mod plugin_policy;
 pub(crate) mod pods;
 
 use std::fs::{self, File};

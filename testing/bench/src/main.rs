@@ -90,6 +90,8 @@ enum Benchmark {
     Ambient(ambient::AmbientBenchArgs),
     /// Measure the daemon and `explain` with 10,000 NetworkPolicies, beside a released version
     NetworkPolicy(engine::network_policy::PolicyBenchArgs),
+    /// Measure `explain` with 10,000 policies of Cilium and of Calico, beside as many NetworkPolicies
+    PluginPolicy(engine::plugin_policy::PluginBenchArgs),
 }
 
 #[derive(clap::Args)]
@@ -119,6 +121,7 @@ fn main() -> ExitCode {
         Benchmark::Gateway(args) => gateway::run_gateway_bench(&workspace, &args),
         Benchmark::Ambient(args) => ambient::run_ambient_bench(&workspace, &args),
         Benchmark::NetworkPolicy(args) => engine::network_policy::run_policy_bench(&workspace, &args),
+        Benchmark::PluginPolicy(args) => engine::plugin_policy::run_plugin_bench(&workspace, &args),
         Benchmark::Fleet { json } => fleet::run_fleet_bench(&workspace, json.as_deref()),
         Benchmark::Kernel { connections, figures: FigureArgs { pairs, json } } => {
             kernel::run_kernel_bench(&workspace, kernel::KernelBenchPlan { pairs, connections }, json.as_deref())

@@ -1,4 +1,5 @@
-//! Reads the input as a file with facts, in YAML or JSON, and as the settings of Istio's injector.
+//! Reads the input as a file with facts, in YAML or JSON, as the settings of Istio's injector, and as the policy of a
+//! network plugin.
 #![no_main]
 
 use std::path::PathBuf;
@@ -18,4 +19,10 @@ fuzz_target!(|bytes: &[u8]| {
     let object = serde_json::json!({"metadata": metadata, "data": {"config": text, "values": text}});
     let object = ObjectKind::ConfigMap.decode(object).expect("no content is an error");
     lower(&ClusterEvent::Applied(Box::new(object)), &IstioInstallation::default()).expect("a named object");
+    let spec = serde_json::from_slice(bytes).unwrap_or_else(|_| serde_json::json!({"selector": text}));
+    for kind in [ObjectKind::CalicoNetworkPolicy, ObjectKind::CiliumNetworkPolicy, ObjectKind::ClusterNetworkPolicy] {
+        if let Ok(object) = kind.decode(serde_json::json!({"metadata": metadata, "spec": spec})) {
+            lower(&ClusterEvent::Applied(Box::new(object)), &IstioInstallation::default()).expect("a named object");
+        }
+    }
 });

@@ -7,6 +7,7 @@ mod admission;
 mod daemons;
 mod finding;
 mod nodes;
+mod plugin;
 
 use super::install::plan::InstallPlan;
 use super::install::survey::ClusterSurvey;
@@ -26,6 +27,7 @@ pub async fn check_cluster(
     let plan = InstallPlan::new(flags, Some(&survey));
     let namespace = &plan.namespace;
     let mut findings = vec![check_platform(&plan, &survey)];
+    findings.extend(plugin::check_plugin(&cluster, &survey).await);
     let summary = match &survey.daemon_set {
         Ok(Some(daemon_set)) => {
             let nodes = daemons::check_daemons(&cluster, &target, &survey, daemon_set).await;

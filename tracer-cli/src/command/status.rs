@@ -177,7 +177,7 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
             revisions,
             notes,
         } = facts;
-        let is_of_plugin = Kind::PLUGIN_POLICIES.iter().any(|known| known.name() == kind);
+        let is_of_plugin = Kind::ALL.iter().any(|known| known.is_of_plugin() && known.name() == kind);
         if is_of_plugin && *objects == 0 && state.as_deref().is_none_or(|state| state == "not-served") {
             continue;
         }

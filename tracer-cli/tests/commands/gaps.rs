@@ -11,6 +11,7 @@ mod manifests;
 mod mismatches;
 mod lost_routes;
 mod once;
+mod plugins;
 mod recordings;
 mod unfollowed;
 mod sources;

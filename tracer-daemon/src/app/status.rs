@@ -456,7 +456,8 @@ impl DaemonStatus {
                 if kind == Kind::MeshConfig {
                     state.mesh.describe(&mut status, &state.watched);
                 }
-                if kind.is_network_policy() || matches!(kind, tracer_istio::gateway_kind!(Kind)) {
+                if kind.is_network_policy() || kind.is_of_plugin() || matches!(kind, tracer_istio::gateway_kind!(Kind))
+                {
                     optional_kinds::describe(kind, &mut status, &state.watched, state.unenforced.as_ref());
                 }
                 status

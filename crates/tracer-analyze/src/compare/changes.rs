@@ -44,7 +44,7 @@ pub(super) enum ChangeRole {
     Routing,
     /// A policy whose rules are compared.
     Access,
-    /// A policy of a network plugin, whose rules are not read.
+    /// A policy of a network plugin, whose rules may be simulated only in part.
     PluginPolicy,
     /// A workload or its configuration, which act through the calls that are derived from them.
     Other,
@@ -228,6 +228,7 @@ fn find_subjects(object: &SourceObject, index: &Index, action: ObjectAction) -> 
         // The calls that pass a Gateway have it as a subject.
         (Some(Kind::Gateway | Kind::IstioGateway), _) if action == ObjectAction::Created => {}
         (Some(Kind::Gateway | Kind::IstioGateway), _) => subjects.extend(unseen(&namespace)),
+        (Some(Kind::CiliumConfig), _) => subjects.push(Subject::Mesh),
         (Some(Kind::ServiceEntry), _) => {}
         (kind, _) if subjects.len() > 1 || kind.is_some_and(Kind::is_route) => {
             let is_for_gateway = spec["hostnames"].is_array() || spec["gateways"].is_array();

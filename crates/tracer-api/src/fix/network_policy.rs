@@ -7,7 +7,7 @@ use tracer_istio::mesh::facts::{
 
 /// Returns the `spec` of a policy. It always has `policyTypes`, whose default would isolate the pods for ingress.
 pub(super) fn new_network_policy(policy: &NetworkPolicy) -> Value {
-    let NetworkPolicy { key: _, pods, ingress, egress, is_partial: _ } = policy;
+    let NetworkPolicy { key: _, pods, ingress, egress, is_partial: _, terms: _ } = policy;
     let (mut spec, mut types) = (json!({"podSelector": selector_to_json(pods)}), Vec::new());
     for (name, field, peers, rules) in [("Ingress", "ingress", "from", ingress), ("Egress", "egress", "to", egress)] {
         let Some(rules) = rules else { continue };
@@ -25,7 +25,7 @@ fn set_list(object: &mut Value, field: &str, items: impl ExactSizeIterator<Item 
     }
 }
 
-fn rule_to_json(NetworkRule { peers, ports }: &NetworkRule, peers_field: &str) -> Value {
+fn rule_to_json(NetworkRule { peers, ports, terms: _ }: &NetworkRule, peers_field: &str) -> Value {
     let mut rule = json!({});
     set_list(&mut rule, peers_field, peers.iter().map(peer_to_json));
     set_list(&mut rule, "ports", ports.iter().map(port_to_json));
@@ -34,6 +34,8 @@ fn rule_to_json(NetworkRule { peers, ports }: &NetworkRule, peers_field: &str) -
 
 fn peer_to_json(peer: &NetworkPeer) -> Value {
     match peer {
+        // No fix has such a peer. The API server refuses an empty one, whereas a rule without peers admits all.
+        NetworkPeer::Matching(_) => json!({}),
         NetworkPeer::Pods { namespaces: None, pods } => json!({"podSelector": selector_to_json(pods)}),
         NetworkPeer::Pods { namespaces: Some(namespaces), pods } => {
             json!({"namespaceSelector": selector_to_json(namespaces), "podSelector": selector_to_json(pods)})

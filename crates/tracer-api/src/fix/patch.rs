@@ -253,6 +253,7 @@ pub(super) fn new_object(fact: &Fact) -> Option<Value> {
         | Fact::ListenerSet(_)
         | Fact::ProxyConfig(_)
         | tracer_istio::plugin_policy!(Fact(_))
+        | tracer_istio::plugin_config!(Fact(_))
         | Fact::IstioGateway(_)
         | Fact::GatewayClass(_)
         | Fact::Ingress(_)

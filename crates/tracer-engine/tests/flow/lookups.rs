@@ -46,7 +46,7 @@ fn deny(namespace: &str, direction: PolicyDirection) -> Fact {
     let rules = |own| (own == direction).then(Vec::new);
     let (ingress, egress) = (rules(PolicyDirection::Ingress), rules(PolicyDirection::Egress));
     let key = key(&format!("{namespace}/deny"));
-    Fact::NetworkPolicy(NetworkPolicy { key, pods: LabelSelector::default(), ingress, egress, is_partial: false })
+    Fact::NetworkPolicy(NetworkPolicy::new(key, LabelSelector::default(), ingress, egress))
 }
 
 fn event(name: &str, result: LookupResult, server: &str) -> LookupEvent {

@@ -21,7 +21,7 @@ fn deny(namespace: &str, direction: PolicyDirection) -> Fact {
     let rules = |own| (own == direction).then(Vec::new);
     let (ingress, egress) = (rules(PolicyDirection::Ingress), rules(PolicyDirection::Egress));
     let key = key(&format!("{namespace}/deny"));
-    Fact::NetworkPolicy(NetworkPolicy { key, pods: LabelSelector::default(), ingress, egress, is_partial: false })
+    Fact::NetworkPolicy(NetworkPolicy::new(key, LabelSelector::default(), ingress, egress))
 }
 
 fn lab(policies: impl IntoIterator<Item = Fact>) -> Lab {
@@ -184,4 +184,23 @@ fn a_dropped_syn_requests_the_policies_of_its_destination() {
     }
     let wanted = FactRequest::Namespace("data".into());
     assert!(records.iter().any(|record| matches!(record, Record::Request { request, .. } if *request == wanted)));
+}
+
+#[test]
+fn a_port_that_the_service_lacks_is_not_blamed_on_policies() {
+    for (to, error, expected) in [
+        ("10.96.0.5:5432", ConnectError::Refused, (Reason::Refused, Cause::PortNotInService)),
+        ("10.96.0.5:5432", ConnectError::TimedOut, (Reason::Dropped, Cause::PortNotInService)),
+        ("10.96.0.5:80", ConnectError::TimedOut, (Reason::NetworkPolicyDenied, Cause::PolicyEgress)),
+    ] {
+        let mut lab = lab([deny("shop", PolicyDirection::Egress)]);
+        let app = lab.connect(OLD, to);
+        let drops = Vec::from_iter((error == ConnectError::TimedOut).then(|| drop_syn(&lab, &app, "NETFILTER_DROP")));
+        lab.wire.advance(Duration::from_millis(1));
+        lab.wire.fail(&app, error);
+        let records = run(&lab, OLD, drops).1;
+        let verdict = &only(&records).verdict;
+        assert_eq!(verdict.reason.zip(verdict.cause()), Some(expected), "{to}");
+        assert_eq!(verdict.text(false).remedy.contains("Service's ports"), expected.1 == Cause::PortNotInService);
+    }
 }

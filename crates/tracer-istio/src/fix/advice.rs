@@ -17,13 +17,13 @@ use super::phrases::name_some;
 use super::side_effects::{name_opaque_losses, name_plaintext_losses};
 use super::{Advice, ObjectChange, RejectedCall, Repair, Weakening, choose_outcome};
 use crate::explain::traps::find_server_first_stall;
-use crate::mesh::facts::{Enrolment, InterceptionMode, Kind, Pod};
+use crate::mesh::facts::{Enrolment, InterceptionMode, Kind, PluginSetting, Pod};
 use crate::mesh::index::Index;
 use crate::mesh::port_hints::PodPort;
 use crate::verdict::sidecar_address::cause_of;
 use crate::verdict::{Cause, Class, Reason, reason_text};
 use crate::walk::outcome::{Call, Outcome};
-use crate::walk::walk;
+use crate::walk::{find_probe_conflict, walk};
 use tracer_apps::{Application, ApplicationPort, Applications};
 
 /// The texts that follow from the facts before the fix. `None` keeps the general text.
@@ -67,12 +67,19 @@ pub(super) fn describe_case(
     if !knows_request && cause.is_some_and(Cause::needs_request) {
         return CaseTexts::default();
     }
-    if reason == R::NetworkPolicyDenied
-        && let remedy @ Some(_) = super::network_policy::describe_unknown_peer(index, call, as_of)
-    {
-        let setting =
-            find_source(index, call, as_of).and_then(|pod| super::network_policy::describe_cut_lifelines(index, pod));
-        return CaseTexts { remedy, setting, ..CaseTexts::default() };
+    if let Some(setting) = find_plugin_setting(index, rejected) {
+        return CaseTexts { remedy: Some(format!("{}.", setting.describe())), ..CaseTexts::default() };
+    }
+    if matches!(cause, Some(C::SocketLoadBalancing | C::PolicyHttpRule)) {
+        return CaseTexts::default();
+    }
+    if reason == R::NetworkPolicyDenied {
+        let (explanation, remedy) = super::network_policy::describe_plugin_denial(index, call, as_of).unzip();
+        if let remedy @ Some(_) = remedy.or_else(|| super::network_policy::describe_unknown_peer(index, call, as_of)) {
+            let setting = find_source(index, call, as_of)
+                .and_then(|pod| super::network_policy::describe_cut_lifelines(index, pod));
+            return CaseTexts { explanation, remedy, setting, ..CaseTexts::default() };
+        }
     }
     if let Some((call, outcome)) = find_gateway_leg(index, rejected, outcomes) {
         let context = FixContext::new(index, &call, &outcome, as_of);
@@ -127,7 +134,7 @@ pub(super) fn describe_case(
         (_, Some(C::DestinationRuleDisable | C::DestinationRule)) => policies::describe_destination_rule(&context),
         (_, Some(C::MixedHeadlessEndpoints | C::EndpointWithoutLabel)) => policies::describe_unlabelled_pods(&context),
         (R::MtlsNotTerminated | R::IdentityMismatch | R::StalePodIp, None) => routes::describe_old_address(&context),
-        (R::TimedOut, None) => routes::describe_closed_port(&context),
+        (R::TimedOut, None) | (_, Some(C::PortNotInService)) => routes::describe_closed_port(&context),
         (R::AuthorizationDenied, _) | (R::AmbientPolicyDenied, None) => {
             denials::describe_denial(&context, knows_request)
         }
@@ -181,6 +188,15 @@ pub(super) fn describe_case(
         texts.remedy.get_or_insert_with(|| reason_text(reason, cause).remedy.to_owned());
     }
     texts
+}
+
+/// Returns the setting of the network plugin that leads to such a verdict.
+fn find_plugin_setting<'i>(index: &'i Index, rejected: &RejectedCall<'_>) -> Option<&'i PluginSetting> {
+    match (rejected.reason, rejected.cause) {
+        (_, Some(Cause::SocketLoadBalancing)) => index.socket_balancer(),
+        (Reason::TimedOut | Reason::Abandoned, None) => find_probe_conflict(index, rejected.call, rejected.as_of),
+        _ => None,
+    }
 }
 
 /// Returns the call and the outcome of the last gateway, if the call passes one and ends with its reason.

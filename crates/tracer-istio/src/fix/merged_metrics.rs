@@ -117,20 +117,14 @@ impl MergedScrape<'_> {
         let policies = index.selecting_policies(pod, PolicyDirection::Ingress);
         let rules =
             policies.iter().filter(|policy| !policy.is_partial).flat_map(|policy| policy.ingress.iter().flatten());
-        let redirect = |rule: &NetworkRule| NetworkRule {
-            peers: rule.peers.clone(),
-            ports: vec![NetworkPort::single(Transport::Tcp, MERGED_METRICS_PORT)],
+        let rules = rules.filter(|rule| rule.is_plain());
+        let redirect = |rule: &NetworkRule| {
+            NetworkRule::new(rule.peers.clone(), vec![NetworkPort::single(Transport::Tcp, MERGED_METRICS_PORT)])
         };
         let rules: Vec<NetworkRule> = rules.filter(|rule| rule.ports.iter().any(is_port)).map(redirect).collect();
-        let pods = WorkloadSelector::find(index, pod)?.narrow_to_isolated(&policies)?;
+        let pods = WorkloadSelector::find(index, pod)?.narrow_to_isolated(&policies, PolicyDirection::Ingress)?;
         let key = find_policy_key(index, &pod.key.namespace, &pod.workload.name, "merged-metrics")?;
-        (!rules.is_empty()).then_some(Fact::NetworkPolicy(NetworkPolicy {
-            key,
-            pods,
-            ingress: Some(rules),
-            egress: None,
-            is_partial: false,
-        }))
+        (!rules.is_empty()).then_some(Fact::NetworkPolicy(NetworkPolicy::new(key, pods, Some(rules), None)))
     }
 
     fn workload(&self) -> ObjectKey {

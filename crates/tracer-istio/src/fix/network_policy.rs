@@ -9,7 +9,7 @@ use super::{Proposal, ProposedObject, RejectedCall, Weakening};
 use crate::assumed::is_stand_in;
 use crate::mesh::facts::{
     Fact, Kind, LabelExpression, LabelOperator, LabelSelector, Labels, NetworkPeer, NetworkPolicy, NetworkPort,
-    NetworkRule, ObjectKey, Pod, PolicyDirection,
+    NetworkRule, ObjectKey, PeerCondition, Pod, PolicyDirection, PolicyTier,
 };
 use crate::mesh::index::{Index, Trial};
 use crate::mesh::network_policy::{
@@ -57,6 +57,20 @@ pub(super) fn describe_cut_lifelines(index: &Index, client: &Arc<Pod>) -> Option
     });
     let sentences: Vec<String> = sentences.collect();
     (!sentences.is_empty()).then(|| format!("That is not enough for {}. {}", client.workload.name, sentences.join(" ")))
+}
+
+/// Returns the explanation and the remedy for a denial by the policy of a plugin.
+pub(super) fn describe_plugin_denial(index: &Index, call: &Call, as_of: Ktime) -> Option<(String, String)> {
+    find_intended_connections(index, call, as_of).into_iter().find_map(|connection| {
+        let check = connection.check(index);
+        let side = check.denial().filter(|side| side.policies.iter().any(|own| own.terms.kind.is_of_plugin()))?;
+        let explanation = format!("The network plugin drops this connection: {}.", check.describe_denial(index, side));
+        let remedy = match side.denying_rule {
+            Some(rule) => format!("narrow {rule}. There is no patch, because that rule denies it explicitly"),
+            None => format!("add a rule to one of these policies for the {}", check.describe_side(side)),
+        };
+        Some((explanation, format!("If the call is intended, {remedy}.")))
+    })
 }
 
 /// Returns the remedy for a denial whose peer is outside the cluster, at an unknown address.
@@ -159,8 +173,15 @@ pub(crate) fn find_intended_connections(index: &Index, call: &Call, as_of: Ktime
 pub(super) fn admit(index: &Index, connection: &WireConnection, side: &SideCheck<'_>) -> Option<ProposedObject> {
     let (pod, direction) = (&side.pod, side.direction);
     let namespace = &pod.key.namespace;
+    // A policy of a plugin may isolate only the pods of other namespaces, and a new one would then isolate this pod.
+    if index.namespace(namespace).is_none()
+        && !side.is_denied()
+        && side.policies.iter().any(|own| !own.terms.subject.is_empty())
+    {
+        return None;
+    }
     let own = WorkloadSelector::find(index, pod).filter(|_| !pod.host_network)?;
-    let pods = own.narrow_to_isolated(&side.policies)?;
+    let pods = own.narrow_to_isolated(&side.policies, direction).filter(|_| side.denying_rule.is_none())?;
     let own_name = own.describe(pod);
     let block = |ip: IpAddr| NetworkPeer::Block { cidr: ip.into(), except: Vec::new() };
     let (peers, peer_name, stem) = match connection.subject_and_peer(direction).1 {
@@ -174,13 +195,13 @@ pub(super) fn admit(index: &Index, connection: &WireConnection, side: &SideCheck
         _ => return None,
     };
     let (port, own_stem) = (connection.port, &pod.workload.name);
-    let rules = Some(vec![NetworkRule { peers, ports: vec![NetworkPort::single(connection.transport, port)] }]);
+    let rules = Some(vec![NetworkRule::new(peers, vec![NetworkPort::single(connection.transport, port)])]);
     let (stem, ingress, egress, from, to) = match direction {
         PolicyDirection::Egress => (format!("{own_stem}-to-{stem}"), None, rules, own_name, peer_name),
         PolicyDirection::Ingress => (format!("{own_stem}-from-{stem}"), rules, None, peer_name, own_name),
     };
     let key = find_policy_key(index, namespace, &stem, &port.to_string())?;
-    let fact = Fact::NetworkPolicy(NetworkPolicy { key, pods, ingress, egress, is_partial: false });
+    let fact = Fact::NetworkPolicy(NetworkPolicy::new(key, pods, ingress, egress));
     Some(ProposedObject { fact, weakens: Some(Weakening::AdmitsConnection { direction, from, to, port }) })
 }
 
@@ -254,8 +275,17 @@ impl WorkloadSelector {
     }
 
     /// Returns the shortest selector for those of these pods that one of the policies isolates.
-    pub(super) fn narrow_to_isolated(&self, policies: &[&NetworkPolicy]) -> Option<LabelSelector> {
-        let isolating = policies.iter().filter(|policy| !policy.is_partial);
+    pub(super) fn narrow_to_isolated(
+        &self,
+        policies: &[&NetworkPolicy],
+        direction: PolicyDirection,
+    ) -> Option<LabelSelector> {
+        let isolating = policies.iter().filter(|NetworkPolicy { is_partial, terms, .. }| {
+            !is_partial
+                && terms.tier == PolicyTier::Default
+                && terms.is_isolating(direction)
+                && terms.subject.iter().all(PeerCondition::is_about_namespace)
+        });
         isolating.map(|policy| intersect(&self.selector, &policy.pods)).min_by_key(count_conditions)
     }
 

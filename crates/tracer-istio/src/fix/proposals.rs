@@ -27,6 +27,8 @@ fn propose_for_reason(context: &FixContext<'_>, cause: Option<Cause>) -> Vec<Pro
     use Cause as C;
     use Reason as R;
     match (context.outcome.reason, cause) {
+        // Only the plugin's setting restores the routes of the Service.
+        (_, Some(C::SocketLoadBalancing)) => Vec::new(),
         _ if context.outcome.ends_at_gateway() => propose_at_gateway(context),
         (_, Some(C::MixedHeadlessEndpoints | C::EndpointWithoutLabel)) => add_tls_mode_label(context),
         (_, Some(C::LabelWithoutSidecar)) => disable_tls_mode_label(context),

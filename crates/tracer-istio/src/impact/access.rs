@@ -7,11 +7,13 @@ mod port;
 pub use port::ServerComparison;
 
 use crate::mesh::facts::{
-    Attribute, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Enrolment, JwtRule, Kind, NetworkPeer,
-    NetworkPolicy, NetworkRule, ObjectKey, Pod, PolicyDirection, PolicyTarget, RequestAuthentication, Sidecar,
+    Attribute, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Enrolment, JwtRule, Kind, LabelOwner,
+    NetworkPeer, NetworkPolicy, NetworkRule, ObjectKey, PeerCondition, Pod, PolicyDirection, PolicyTarget, PolicyTier,
+    RequestAuthentication, RuleAction, Sidecar,
 };
 use crate::mesh::gateway::find_gateway_policies;
 use crate::mesh::index::Index;
+use crate::mesh::network_policy::may_name_client;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::waypoint::{find_pod_waypoint, find_service_waypoint};
 use crate::net::{Ktime, Name};
@@ -81,7 +83,10 @@ fn can_be_called(index: &Index, pod: &Pod) -> bool {
 /// Returns the facts without the policies that [`find_access_losses`] compares. They come back when the result is dropped.
 pub fn hide_policies(index: &mut Index, as_of: Ktime) -> impl Deref<Target = Index> {
     let mut trial = index.trial();
-    for kind in [Kind::AuthorizationPolicy, Kind::RequestAuthentication, Kind::NetworkPolicy] {
+    for kind in [Kind::AuthorizationPolicy, Kind::RequestAuthentication, Kind::NetworkPolicy]
+        .into_iter()
+        .chain(Kind::PLUGIN_POLICIES)
+    {
         for key in trial.keys(kind) {
             trial.remove(as_of, kind, &key);
         }
@@ -89,10 +94,52 @@ pub fn hide_policies(index: &mut Index, as_of: Ktime) -> impl Deref<Target = Ind
     trial
 }
 
-/// Returns whether the NetworkPolicies are read in full, and no policy of a network plugin can admit more.
+/// Returns whether the policies are read in full, and surely deny all that they do not admit.
 fn decide_alone(index: &Index, policies: &[&NetworkPolicy]) -> bool {
-    Kind::PLUGIN_POLICIES.iter().all(|kind| index.count_objects(*kind) == 0)
-        && policies.iter().all(|policy| !policy.is_partial)
+    policies.iter().all(|NetworkPolicy { is_partial, terms, .. }| {
+        !is_partial
+            && terms.tier == PolicyTier::Default
+            && terms.subject.is_empty()
+            && index.cilium().is_none_or(|cilium| !cilium.ignored_kinds.contains(&terms.kind))
+    })
+}
+
+/// Returns the rules that admit, or one for all connections if no policy isolates the pod.
+fn list_admissions(policies: &[&NetworkPolicy], direction: PolicyDirection) -> Vec<NetworkRule> {
+    let last_tier =
+        policies.iter().rfind(|policy| policy.terms.is_isolating(direction)).map(|policy| &policy.terms.tier);
+    let rules = policies.iter().flat_map(|policy| {
+        let is_last = last_tier == Some(&policy.terms.tier);
+        let rules = policy.rules(direction).into_iter().flatten();
+        rules.filter(move |rule| {
+            rule.terms.action == RuleAction::Allow || is_last && rule.terms.action == RuleAction::Pass
+        })
+    });
+    if last_tier.is_some() { rules.cloned().collect() } else { vec![NetworkRule::default()] }
+}
+
+/// Returns whether a change of policies may refuse more by denials, by their order, or by reading the payload.
+fn may_deny_more(old: &[&NetworkPolicy], new: &[&NetworkPolicy], direction: PolicyDirection) -> bool {
+    let is_special = |rule: &NetworkRule| rule.terms.action != RuleAction::Allow || rule.terms.inspection.is_some();
+    let is_ordered = |policy: &&NetworkPolicy| {
+        let has_special = || policy.rules(direction).into_iter().flatten().any(is_special);
+        !policy.terms.is_of_cilium() && (policy.terms.tier != PolicyTier::Default || has_special())
+    };
+    let is_kept = |policy: &&NetworkPolicy, others: &[&NetworkPolicy]| {
+        others.iter().any(|other| {
+            (&other.terms.tier, other.terms.order, other.rules(direction))
+                == (&policy.terms.tier, policy.terms.order, policy.rules(direction))
+        })
+    };
+    let has_order = new.iter().any(is_ordered);
+    let known = || old.iter().filter_map(|policy| policy.rules(direction)).flatten();
+    has_order && old.iter().any(|policy| !is_kept(policy, new))
+        || new.iter().filter(|policy| !is_kept(policy, old)).any(|policy| {
+            let mut special = policy.rules(direction).into_iter().flatten().filter(|rule| is_special(rule));
+            policy.is_partial
+                || matches!(policy.terms.tier, PolicyTier::Named(_))
+                || special.any(|rule| has_order || known().all(|own| own != rule))
+        })
 }
 
 /// Returns the first running pod of each workload.
@@ -216,14 +263,12 @@ fn compare_network(scopes: ScopePair<'_>, direction: PolicyDirection) -> Option<
     {
         return None;
     }
-    let any = NetworkRule::default();
-    let [admitted, admits] = [&old, &new].map(|policies| {
-        let rules = policies.iter().filter_map(|policy| policy.rules(direction)).flatten();
-        rules.chain(policies.is_empty().then_some(&any)).collect::<Vec<_>>()
-    });
-    admitted.iter().find(|rule| !covers_connections(&admits, rule))?;
-    let is_total = admits.is_empty() && decide_alone(scopes[1].index, &new);
-    conclude(is_total, list_different(&old, &new).map(|policy| (Kind::NetworkPolicy, policy.key.clone())).collect())
+    let [admitted, admits] = [&old, &new].map(|policies| list_admissions(policies, direction));
+    let wide: Vec<_> = admits.iter().collect();
+    (admitted.iter().any(|rule| !covers_connections(&wide, rule)) || may_deny_more(&old, &new, direction))
+        .then_some(())?;
+    let is_total = admits.is_empty() && !admitted.is_empty() && decide_alone(scopes[1].index, &new);
+    conclude(is_total, list_different(&old, &new).map(|policy| (policy.terms.kind, policy.key.clone())).collect())
 }
 
 /// Returns the Sidecars if one imported a Service that its successor does not.
@@ -270,7 +315,7 @@ fn conclude(is_total: bool, mut policies: Vec<(Kind, ObjectKey)>) -> Option<Narr
 struct AdmittedClients<'i> {
     /// By the namespace and the name of a service account.
     by_account: HashMap<(&'i str, &'i str), Vec<&'i ObjectKey>>,
-    /// By each key of a label in the selectors of their peers.
+    /// By each key of a label in the selectors of their peers. The empty key stands for the service account.
     by_label: HashMap<&'i str, Vec<&'i NetworkPolicy>>,
 }
 
@@ -291,8 +336,11 @@ impl<'i> AdmittedClients<'i> {
                 accounts.for_each(|account| names.by_account.entry(account).or_default().push(&policy.key));
             }
         }
-        for policy in list_namespaces(Kind::NetworkPolicy).iter().flat_map(|name| index.network_policies(name)) {
+        for policy in index.all_network_policies() {
             for peer in policy.ingress.iter().flatten().flat_map(|rule| &rule.peers) {
+                if let NetworkPeer::Matching(condition) = peer {
+                    names.add_condition(condition, policy);
+                }
                 let NetworkPeer::Pods { namespaces, pods } = peer else { continue };
                 for selector in namespaces.iter().chain([pods]) {
                     let keys = selector.match_labels.iter().map(|(key, _)| key);
@@ -304,6 +352,19 @@ impl<'i> AdmittedClients<'i> {
         names
     }
 
+    fn add_condition(&mut self, condition: &'i PeerCondition, policy: &'i NetworkPolicy) {
+        let (owner, key) = match condition {
+            PeerCondition::All(parts) | PeerCondition::Any(parts) | PeerCondition::PodOrSet(parts) => {
+                return parts.iter().for_each(|part| self.add_condition(part, policy));
+            }
+            PeerCondition::Not(part) => return self.add_condition(part, policy),
+            PeerCondition::Label(owner, expression) => (owner, &expression.key),
+            PeerCondition::LabelPart(owner, key, ..) => (owner, key),
+            _ => return,
+        };
+        self.by_label.entry(if *owner == LabelOwner::Account { "" } else { key }).or_default().push(policy);
+    }
+
     /// Returns the policies that name the former identity or labels of a client, and not the new ones.
     fn compare(&self, scopes: ScopePair<'i>) -> Option<Narrowing> {
         let [named, names] = scopes.map(|ProxyScope { proxy, .. }| {
@@ -313,20 +374,31 @@ impl<'i> AdmittedClients<'i> {
         let lost = named.iter().filter(|key| !std::ptr::eq(named, names) && !names.contains(key));
         let mut policies: Vec<_> = lost.map(|key| (Kind::AuthorizationPolicy, (*key).clone())).collect();
         let home = &scopes[0].proxy.key.namespace;
-        let [old, new] = scopes.map(|scope| {
-            let labels = scope.index.namespace(home).into_iter().flat_map(|namespace| namespace.labels.iter().cloned());
-            [scope.proxy.labels.clone(), labels.chain([("kubernetes.io/metadata.name".into(), home.clone())]).collect()]
+        let [old, new] = scopes.map(|ProxyScope { index, proxy, .. }| {
+            let of_namespace = index.namespace(home).map(|namespace| namespace.labels.clone()).unwrap_or_default();
+            [
+                proxy.labels.clone(),
+                of_namespace,
+                [(Name::default(), proxy.template.service_account.clone())].into_iter().collect(),
+            ]
         });
-        let changed =
-            old.iter().zip(&new).flat_map(|(old, new)| old.iter().filter(|(key, value)| new.get(key) != Some(value)));
+        let pairs = old.iter().zip(&new).chain(new.iter().zip(&old));
+        let changed = pairs.flat_map(|(one, other)| one.iter().filter(|(key, value)| other.get(key) != Some(value)));
         for policy in changed.filter_map(|(key, _)| self.by_label.get(key.as_str())).flatten() {
-            let [admitted, admits] = [&old, &new].map(|[of_pod, of_namespace]| {
-                policy.ingress.iter().flatten().flat_map(|rule| &rule.peers).any(|peer| {
-                    matches!(peer, NetworkPeer::Pods { namespaces, pods } if pods.selects(of_pod)
-                        && namespaces.as_ref().map_or(policy.key.namespace == *home, |all| all.selects(of_namespace)))
+            let is_named_by = |is_denial: bool| {
+                scopes.map(|scope| {
+                    let rules = policy
+                        .ingress
+                        .iter()
+                        .flatten()
+                        .filter(|rule| (rule.terms.action == RuleAction::Deny) == is_denial);
+                    rules
+                        .flat_map(|rule| &rule.peers)
+                        .any(|peer| may_name_client(scope.index, policy, peer, scope.proxy))
                 })
-            });
-            policies.extend((admitted && !admits).then(|| (Kind::NetworkPolicy, policy.key.clone())));
+            };
+            let is_lost = is_named_by(false) == [true, false] || is_named_by(true) == [false, true];
+            policies.extend(is_lost.then(|| (policy.terms.kind, policy.key.clone())));
         }
         conclude(false, policies)
     }

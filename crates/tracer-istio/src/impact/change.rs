@@ -87,6 +87,8 @@ impl ChangedFacts<'_> {
     pub fn apply(&mut self, change: &[Delta]) -> Result<(), InvalidChange> {
         let mut stale_services = StaleServices::default();
         for delta in change {
+            let renamed = self.trial.use_stored_name(delta);
+            let delta = renamed.as_ref().unwrap_or(delta);
             let is_unsimulated = match delta {
                 Delta::Remove(kind, key) => self.has_unsimulated(*kind, key),
                 _ => delta
@@ -331,12 +333,19 @@ pub fn is_unsimulated(kind: Kind) -> bool {
 }
 
 fn is_unsimulated_fact(fact: &Fact) -> bool {
-    is_unsimulated(fact.kind()) && !matches!(fact, Fact::EnvoyFilter(filter) if filter.is_passive())
+    match fact {
+        Fact::EnvoyFilter(filter) => !filter.is_passive(),
+        crate::plugin_policy!(Fact(policy)) => {
+            policy.parts.iter().any(|part| part.is_partial || part.ingress.is_none() && part.egress.is_none())
+        }
+        _ => is_unsimulated(fact.kind()),
+    }
 }
 
 impl Index {
     /// Returns a manifest's object with the age and the status of the existing one, which `kubectl apply` keeps.
     pub fn keep_status(&self, manifest: Delta) -> Delta {
+        let manifest = self.use_stored_name(&manifest).unwrap_or(manifest);
         let Some(fact) = manifest.fact().filter(|fact| self.has_object(fact.kind(), &fact.key())) else {
             return manifest;
         };
@@ -419,6 +428,7 @@ fn merge_with_current(index: &Index, fact: &Fact) -> Result<Option<Fact>, String
         | Fact::ProxyConfig(_)
         | Fact::NetworkPolicy(_)
         | crate::plugin_policy!(Fact(_))
+        | crate::plugin_config!(Fact(_))
         | Fact::GatewayClass(_)
         | Fact::ReferenceGrant(_)
         | Fact::Ingress(_)
@@ -490,6 +500,7 @@ fn creation_time(index: &Index, kind: Kind, key: &ObjectKey) -> Option<Timestamp
         | Fact::ProxyConfig(_)
         | Fact::NetworkPolicy(_)
         | crate::plugin_policy!(Fact(_))
+        | crate::plugin_config!(Fact(_))
         | Fact::GatewayClass(_)
         | Fact::ReferenceGrant(_)
         | Fact::Ingress(_)

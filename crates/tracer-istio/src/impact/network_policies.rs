@@ -199,7 +199,7 @@ impl PlanBuilder<'_> {
         let namespace = self.namespace.clone();
         let policy = |pods, ingress, egress| {
             let key = ObjectKey { namespace: namespace.clone(), name: Name::default() };
-            NetworkPolicy { key, pods, ingress, egress, is_partial: false }
+            NetworkPolicy::new(key, pods, ingress, egress)
         };
         let mut pods: Vec<_> = self.live_pods().chain(self.rules.values().map(|(pod, _)| pod)).cloned().collect();
         pods.sort_by(|a, b| a.key.cmp(&b.key));
@@ -207,9 +207,11 @@ impl PlanBuilder<'_> {
         let mut policies = Vec::new();
         for (name, selector, rules) in self.take_rules_by_selector() {
             let to_rules = |direction, common: &[NetworkRule]| {
-                let seen = rules.get(&direction)?.values().map(|(peers, ports)| NetworkRule {
-                    peers: peers.clone(),
-                    ports: ports.iter().map(|port| NetworkPort::single(Transport::Tcp, *port)).collect(),
+                let seen = rules.get(&direction)?.values().map(|(peers, ports)| {
+                    NetworkRule::new(
+                        peers.clone(),
+                        ports.iter().map(|port| NetworkPort::single(Transport::Tcp, *port)).collect(),
+                    )
                 });
                 Some(seen.chain(common.iter().cloned()).collect())
             };
@@ -232,7 +234,7 @@ impl PlanBuilder<'_> {
 fn probe_rules(pods: &[Arc<Pod>]) -> Vec<NetworkRule> {
     let peers = PROBE_ADDRESSES.map(|ip| block(ip.into(), Vec::new())).into();
     let has_ambient = pods.iter().any(|pod| matches!(*pod.enrolment, Enrolment::Ambient(_)));
-    has_ambient.then(|| NetworkRule { peers, ports: Vec::new() }).into_iter().collect()
+    has_ambient.then(|| NetworkRule::new(peers, Vec::new())).into_iter().collect()
 }
 
 /// Returns the egress rules for DNS and istiod. A rule admits every address if its servers are not ordinary pods.
@@ -248,10 +250,10 @@ fn lifeline_rules(index: &Index, pods: &[Arc<Pod>]) -> Vec<NetworkRule> {
     let dns = pods.first().and_then(|pod| find(pod, Lifeline::Dns)).filter(|_| !has_dns_cache(index));
     let (peers, port) = dns.map_or((Vec::new(), DNS_PORT), |(peer, port)| (vec![peer], port));
     let ports = [Transport::Udp, Transport::Tcp].map(|transport| NetworkPort::single(transport, port)).into();
-    let mut rules = vec![NetworkRule { peers, ports }];
+    let mut rules = vec![NetworkRule::new(peers, ports)];
     for pod in pods.iter().filter(|pod| matches!(*pod.enrolment, Enrolment::Sidecar(_) | Enrolment::Gateway)) {
         let peers = find(pod, Lifeline::Istiod).map(|(peer, _)| peer).into_iter().collect();
-        let rule = NetworkRule { peers, ports: vec![NetworkPort::single(Transport::Tcp, XDS_PORT)] };
+        let rule = NetworkRule::new(peers, vec![NetworkPort::single(Transport::Tcp, XDS_PORT)]);
         if !rules.contains(&rule) {
             rules.push(rule);
         }

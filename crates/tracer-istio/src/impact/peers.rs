@@ -1,11 +1,11 @@
 //! What a network policy can know about the ends of a call. If the rules of a policy are not read, only a call whose
-//! ends stay the same is known to keep its decision.
+//! ends and whose policies stay the same is known to keep its decision.
 
 use super::change::is_managed;
 use super::hash;
-use crate::mesh::facts::{Labels, Pod};
+use crate::mesh::facts::{Labels, Pod, PolicyDirection};
 use crate::mesh::index::Index;
-use crate::mesh::network_policy::WireEnd;
+use crate::mesh::network_policy::{WireConnection, WireEnd};
 use crate::net::Ktime;
 use crate::walk::find_wire_connections;
 use crate::walk::outcome::{Call, Caveat};
@@ -17,9 +17,16 @@ pub(super) fn is_about_peers(caveat: &Caveat) -> bool {
 /// Returns a hash for each kind of connection that the call may need, in ascending order.
 pub(super) fn hash_all(index: &Index, call: &Call, as_of: Ktime) -> Vec<u64> {
     let hash_end = |end: &WireEnd| end.pod().map_or_else(|| hash(&end.ip()), |pod| hash_pod(index, pod));
+    let hash_policies = |connection: &WireConnection| {
+        PolicyDirection::ALL.map(|direction| {
+            let pods = connection.subject_and_peer(direction).0.pod().into_iter();
+            let policies = pods.flat_map(|pod| index.selecting_policies(pod, direction));
+            policies.map(|policy| policy.terms.digest).fold(0, u32::wrapping_add)
+        })
+    };
     let connections = find_wire_connections(index, call, as_of).into_iter();
     let mut hashes: Vec<u64> =
-        connections.map(|own| hash(&(hash_end(&own.from), hash_end(&own.to), own.port))).collect();
+        connections.map(|own| hash(&(hash_end(&own.from), hash_end(&own.to), own.port, hash_policies(&own)))).collect();
     hashes.sort_unstable();
     hashes.dedup();
     hashes

@@ -307,7 +307,10 @@ impl fmt::Display for EffectDoubt {
         match self {
             Self::Caveat(caveat) => caveat.fmt(f),
             Self::OtherPeers(caveat) => {
-                write!(f, "the labels, the service account or the port of the call's pods change, and {caveat}")
+                write!(
+                    f,
+                    "the labels, the service account, the port or the policies of the call's pods change, and {caveat}"
+                )
             }
             Self::UndeclaredPort(workload, listener) => write!(
                 f,

@@ -100,7 +100,9 @@ pub fn describe(index: &Index, pod: &Pod) -> String {
         _ => "lacks the annotation `ambient.istio.io/redirection`",
     };
     let agents = [NodeAgent::Ztunnel, NodeAgent::Cni].into_iter().filter_map(|own| own.describe(index, &pod.node));
-    [format!("Pod {} {annotation}.", pod.key)].into_iter().chain(agents).collect::<Vec<_>>().join(" ")
+    let settings = index.plugin_conflicts().filter(|own| own.conflict == super::facts::PluginConflict::ExclusiveCni);
+    let settings = settings.map(|own| format!("{}.", own.describe()));
+    [format!("Pod {} {annotation}.", pod.key)].into_iter().chain(agents).chain(settings).collect::<Vec<_>>().join(" ")
 }
 
 impl fmt::Display for NodeAgent {

@@ -17,6 +17,8 @@ mod lifecycle;
 mod limits;
 mod managed_by;
 mod network_policy;
+mod plugin;
+mod policy_terms;
 mod route_effects;
 mod security;
 
@@ -54,7 +56,12 @@ pub use lifecycle::{ContainerExit, InitContainer, PodLifecycle, ShutdownSettings
 pub use limits::{ConnectionPool, MeshLimits, ProxySettings, RouteTimeout, RouteTimeouts, UpstreamVersion};
 pub use managed_by::Manager;
 pub use network_policy::{
-    NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, PluginPolicy, PolicyDirection, PolicySubject, PortSelection,
+    NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, PluginPolicy, PolicyDirection, PortSelection,
+};
+pub use plugin::{CiliumEnforcement, Enforcement, PluginConfig, PluginConflict, PluginSetting};
+pub use policy_terms::{
+    Inspection, LabelOwner, PeerClass, PeerCondition, PolicyOrder, PolicyTerms, PolicyTier, RuleAction, RuleTerms,
+    TextPlace,
 };
 pub use route_effects::{CorsRule, PathChange, RedirectPort, RouteEffects, UrlChange};
 pub use security::{
@@ -177,6 +184,9 @@ declare_kinds! {
     CiliumClusterwideNetworkPolicy(policy: PluginPolicy) => policy.key.clone(),
     CalicoNetworkPolicy(policy: PluginPolicy) => policy.key.clone(),
     CalicoGlobalNetworkPolicy(policy: PluginPolicy) => policy.key.clone(),
+    CalicoTier(config: PluginConfig) => config.key.clone(),
+    CiliumConfig(config: PluginConfig) => config.key.clone(),
+    FelixConfiguration(config: PluginConfig) => config.key.clone(),
     IstioGateway(gateway: IstioGateway) => gateway.key.clone(),
     Gateway(gateway: Gateway) => gateway.key.clone(),
     ListenerSet(set: ListenerSet) => set.key.clone(),
@@ -189,7 +199,11 @@ declare_kinds! {
 impl Kind {
     /// Returns the name for a text about one object. Istio's Gateway has the same kind as that of the Gateway API.
     pub fn api_name(self) -> &'static str {
-        if self == Self::IstioGateway { "Gateway" } else { self.name() }
+        match self {
+            Self::IstioGateway => "Gateway",
+            Self::CiliumConfig => "ConfigMap",
+            _ => self.name(),
+        }
     }
 
     pub fn is_route(self) -> bool {

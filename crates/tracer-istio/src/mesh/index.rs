@@ -15,6 +15,7 @@ mod gateways;
 mod interner;
 mod maps;
 mod network_policies;
+mod plugins;
 mod on_demand;
 mod owners;
 mod pod_groups;
@@ -45,7 +46,7 @@ use super::gateway_api::{HostRoutes, RouteObject};
 use super::hosts::{ClusterDomain, HostMap};
 use super::registry::{RegistryPort, RegistryService, ServiceRegistry};
 use crate::net::{CgroupId, CgroupOwner, Ktime, Name, SocketOrigin, ZTUNNEL_MARK};
-use crate::{gateway_kind, plugin_policy};
+use crate::{gateway_kind, plugin_config, plugin_policy};
 use cgroups::{CgroupTable, ProcessOwner};
 use endpoints::{EndpointSlices, ExternalWorkloads, FoundSlices};
 use gateways::GatewayTable;
@@ -102,6 +103,7 @@ pub struct Index {
     backend_tls_policies: NamespaceMap<BackendTlsPolicy>,
     proxy_configs: NamespaceMap<ProxyConfig>,
     network_policies: NetworkPolicies,
+    plugins: plugins::PluginConfigs,
     gateways: GatewayTable,
     unread: UnreadObjects,
     missing_revisions: MissingRevisions,
@@ -191,6 +193,7 @@ impl Index {
             Kind::RevisionTag => self.revisions.webhooks.len(),
             gateway_kind!(Kind) => self.gateways.count(kind),
             Kind::NetworkPolicy | plugin_policy!(Kind) => self.network_policies.count(kind),
+            plugin_config!(Kind) => self.plugins.of_kind(kind).len(),
         }
     }
 

@@ -80,7 +80,8 @@ impl LoggedChange {
 pub(super) fn is_logged(kind: Kind) -> bool {
     reach::can_change_listeners(kind)
         || kind.is_route()
-        || matches!(kind, Kind::NetworkPolicy | Kind::IstioGateway | Kind::Gateway | Kind::ListenerSet)
+        || kind.is_network_policy()
+        || matches!(kind, Kind::IstioGateway | Kind::Gateway | Kind::ListenerSet)
 }
 
 /// Returns what an object concerns apart from the listeners of sidecars.
@@ -112,6 +113,9 @@ fn find_reach(fact: &Fact, domain: &ClusterDomain) -> Vec<ChangeReach> {
         }
         Fact::Gateway(gateway) => vec![of_gateway(&gateway.key.name)],
         Fact::NetworkPolicy(policy) => vec![pods(policy.pods.match_labels.clone())],
+        crate::plugin_policy!(Fact(policy)) => {
+            policy.parts.iter().map(|part| pods(part.pods.match_labels.clone())).collect()
+        }
         Fact::AuthorizationPolicy(policy) => {
             policy.targets.iter().filter_map(|to| of_target(&policy.key, to)).collect()
         }

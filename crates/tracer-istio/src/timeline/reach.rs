@@ -62,6 +62,7 @@ pub(super) fn can_change_listeners(kind: Kind) -> bool {
             | Kind::GRPCRoute
             | Kind::NetworkPolicy
             | crate::plugin_policy!(Kind)
+            | crate::plugin_config!(Kind)
             | crate::gateway_kind!(Kind)
     )
 }
@@ -119,6 +120,7 @@ pub(super) fn of_object(fact: &Fact, domain: &ClusterDomain) -> Vec<ChangeReach>
         | Fact::RevisionTag(_)
         | Fact::NetworkPolicy(_)
         | crate::plugin_policy!(Fact(_))
+        | crate::plugin_config!(Fact(_))
         | crate::gateway_kind!(Fact(_))
         | Fact::VirtualService(_)
         | Fact::HTTPRoute(_)

@@ -291,7 +291,7 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "The client's own sidecar was not listening, so the connection never left the pod: the application started before its sidecar, or outlived it."
         "Use native sidecars (`ENABLE_NATIVE_SIDECARS`), or set `holdApplicationUntilProxyStarts: true` in the client's proxy configuration.",
     Refused / NoReadyEndpoint:
-        "The Service has no ready endpoint, so kube-proxy refused the connection."
+        "The Service has no ready endpoint, so kube-proxy or the network plugin refused the connection."
         "Check the Service's EndpointSlices: whether its selector matches pods, and why they are not ready.",
     Refused / IcmpPortUnreachable:
         "The SYN was answered with an ICMP error (port unreachable), not with a reset; firewalls send such errors."
@@ -308,6 +308,27 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
     NetworkPolicyDenied / PolicyIngress:
         "NetworkPolicies isolate the destination, or its waypoint, for ingress and none of their rules admits this connection, so the network plugin drops it."
         "If the call is intended, add an ingress rule for the client and the port that is on the wire: the target port, or 15008 in ambient mode." Admitted,
+    NetworkPolicyDenied / PolicyHttpRule:
+        "A policy of Cilium has HTTP rules for this port, so Cilium's own proxy reads the connection, and refuses TLS, other protocols and each request that no rule admits."
+        "Between pods of the mesh, move the HTTP rules into an AuthorizationPolicy and keep only the port in Cilium's policy; for a client outside the mesh, add a rule for its request.",
+    Refused | Dropped / PortNotInService:
+        "The called Service does not have this port, so the node did not forward the connection."
+        "Call one of the Service's ports, which may differ from those of its containers, or add this port to the Service.",
+    PlaintextToStrict / SocketLoadBalancing:
+        "The network plugin replaced the Service's address in `connect()`, so the client's proxy found no route and sent plaintext to a destination that requires mutual TLS."
+        "Turn off socket load balancing in pods: set `socketLB.hostNamespaceOnly: true` for Cilium, or `bpfConnectTimeLoadBalancing: Disabled` for Calico.",
+    Passthrough / SocketLoadBalancing:
+        "The network plugin replaced the Service's address in `connect()`, so the client's proxy found no route and forwarded the bytes without mutual TLS."
+        "Turn off socket load balancing in pods: set `socketLB.hostNamespaceOnly: true` for Cilium, or `bpfConnectTimeLoadBalancing: Disabled` for Calico.",
+    Blackhole | NoVirtualHost / SocketLoadBalancing:
+        "The network plugin replaced the Service's address in `connect()`, so the client's proxy found no route, and under REGISTRY_ONLY it refuses such calls."
+        "Turn off socket load balancing in pods: set `socketLB.hostNamespaceOnly: true` for Cilium, or `bpfConnectTimeLoadBalancing: Disabled` for Calico.",
+    AuthorizationDenied | AmbientPolicyDenied / SocketLoadBalancing:
+        "The network plugin replaced the Service's address in `connect()`, so the call lacked the mutual TLS or the waypoint that an AuthorizationPolicy requires."
+        "Turn off socket load balancing in pods: set `socketLB.hostNamespaceOnly: true` for Cilium, or `bpfConnectTimeLoadBalancing: Disabled` for Calico.",
+    Refused / SocketLoadBalancing:
+        "The Service has no ready endpoint of its own, so the network plugin refused `connect()` before the client's proxy could route the call elsewhere."
+        "Turn off socket load balancing in pods: set `socketLB.hostNamespaceOnly: true` for Cilium, or `bpfConnectTimeLoadBalancing: Disabled` for Calico.",
     NetworkPolicyDenied / ProbeAddress:
         "In ambient mode, the kubelet's probes come from 169.254.7.127 or fd16:9254:7127:1337:ffff:ffff:ffff:ffff, and the NetworkPolicies of the pod do not admit these addresses."
         "Add an ingress rule with an `ipBlock` for each of the two addresses." Admitted,

@@ -173,6 +173,8 @@ impl<'a> LeftOutParts<'_, 'a> {
                 field.path == "spec.loadBalancerSourceRanges"
             }
             FieldScope::Address => self.decisions.cluster.is_none() && field.address() == Some(call.to.ip),
+            // The module `plugin` describes it.
+            FieldScope::PluginBalancer => false,
             FieldScope::OtherRevision => {
                 field.subject.as_ref().is_none_or(|name| !self.context.index.has_revision(self.pod, name))
             }
@@ -302,7 +304,7 @@ impl<'a> LeftOutParts<'_, 'a> {
         if index.has_left_out_kind(Kind::NetworkPolicy) {
             let direction = if self.is_server { PolicyDirection::Ingress } else { PolicyDirection::Egress };
             for policy in index.selecting_policies(pod, direction) {
-                self.add_fields(Kind::NetworkPolicy, &policy.key, |_| true);
+                self.add_fields(policy.terms.kind, &policy.key, |_| true);
             }
         }
         if index.has_left_out_kind(Kind::ProxyConfig)

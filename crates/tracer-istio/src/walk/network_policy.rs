@@ -1,12 +1,12 @@
 //! Step N of `docs/classification.md`: the NetworkPolicies on each connection between two pods.
 
 use super::context::{CallContext, HopEndpoint, PolicyUse, SourcePath, Trace, VisibleTarget};
-use super::outcome::{CallSource, Caveat, Component};
-use crate::mesh::facts::Kind;
+use super::outcome::{CallSource, Caveat, ClientBytes, Component, MaybeKnown};
 use crate::mesh::facts::Pod;
-use crate::mesh::gateway::ObjectField;
 use crate::mesh::index::AddressOwner;
-use crate::mesh::network_policy::{SideDecision, WireCheck, WireConnection, WireEnd, find_cut_lifelines};
+use crate::mesh::network_policy::{
+    SideDecision, WireCheck, WireConnection, WireEnd, describe_dns_filter, find_cut_lifelines,
+};
 use crate::mesh::registry::ServiceRegistry;
 use crate::mesh::xds::client_tls::HopEncryption;
 use crate::net::HBONE_PORT;
@@ -26,7 +26,8 @@ pub(super) fn check_hop<'a, T>(
     if endpoint.unreachable.is_some() {
         return None;
     }
-    check(context, || {
+    let is_plain_http = endpoint.encryption == HopEncryption::AsSent && matches!(path.sends, ClientBytes::Http { .. });
+    check(context, is_plain_http, || {
         let (address, cluster) = (endpoint.address, path.decisions.cluster.as_ref());
         let is_entry = cluster.is_some_and(|cluster| cluster.service.registry == ServiceRegistry::ServiceEntry);
         let to = match (target, endpoint.pod) {
@@ -49,12 +50,19 @@ pub(super) fn check_hop<'a, T>(
 /// Checks the tunnel from the source to a pod of a waypoint.
 pub(super) fn check_tunnel<'a>(context: &CallContext<'a>, waypoint: &Arc<Pod>) -> Option<WireCheck<'a>> {
     let to = || WireEnd::of_pod(waypoint, Some(context.to.ip));
-    check(context, || WireConnection::tcp(source_end(context, context.to.ip), to(), HBONE_PORT))
+    check(context, false, || WireConnection::tcp(source_end(context, context.to.ip), to(), HBONE_PORT))
 }
 
-fn check<'a>(context: &CallContext<'a>, connection: impl FnOnce() -> WireConnection) -> Option<WireCheck<'a>> {
+fn check<'a>(
+    context: &CallContext<'a>,
+    is_plain_http: bool,
+    connection: impl FnOnce() -> WireConnection,
+) -> Option<WireCheck<'a>> {
     match context.policies {
-        PolicyUse::Enforce => context.index.may_have_network_policies().then(|| connection().check(context.index)),
+        PolicyUse::Enforce => context
+            .index
+            .may_have_network_policies()
+            .then(|| connection().check(context.index).with_payload(is_plain_http)),
         PolicyUse::Ignore => None,
         PolicyUse::Collect(found) => {
             found.borrow_mut().push(connection());
@@ -94,7 +102,7 @@ pub(super) fn describe<T: Trace>(
         .collect();
     if let Some(check) = checks.first() {
         add_steps(context, &mut path.trace, check, is_denied);
-        let doubts = checks.iter().map(WireCheck::describe_doubts).filter(|doubts| !doubts.is_empty());
+        let doubts = checks.iter().map(|check| check.describe_doubts(index)).filter(|doubts| !doubts.is_empty());
         caveats.extend(doubts.take(MAX_DESCRIBED).flatten().map(Caveat::NetworkPolicy));
         let cuts = check.sides.iter().flat_map(|side| {
             let is_client = check.connection.from.pod().is_some_and(|pod| pod.key == side.pod.key);
@@ -102,12 +110,29 @@ pub(super) fn describe<T: Trace>(
             find_cut_lifelines(index, &side.pod).into_iter().filter(move |cut| is_client || cut.is_of_istiod())
         });
         caveats.extend(cuts.map(Caveat::CutLifeline));
+        caveats.extend(find_dns_filter(context, &path.sends).map(Caveat::NetworkPolicy));
     }
     for caveat in caveats {
         if !path.caveats.contains(&caveat) {
             path.caveats.push(caveat);
         }
     }
+}
+
+/// Returns a sentence if the client probably dials a name, and a policy may refuse its look-up.
+fn find_dns_filter(context: &CallContext<'_>, sends: &ClientBytes) -> Option<String> {
+    let client = context.source.filter(|_| context.proxy == Component::SourceProxy)?;
+    let host = match (context.destination, sends) {
+        (AddressOwner::Service(service), _) => Some(&service.hostname),
+        (
+            AddressOwner::External,
+            ClientBytes::Http { host: MaybeKnown::Known(name), .. }
+            | ClientBytes::Tls { sni: MaybeKnown::Known(name), .. },
+        ) => name.as_ref(),
+        (AddressOwner::External, _) => None,
+        _ => return None,
+    };
+    describe_dns_filter(context.index, client, host.and_then(|host| host.split(':').next()))
 }
 
 fn add_steps(context: &CallContext<'_>, trace: &mut impl Trace, check: &WireCheck<'_>, is_denied: bool) {
@@ -118,20 +143,14 @@ fn add_steps(context: &CallContext<'_>, trace: &mut impl Trace, check: &WireChec
         let denial = || check.describe_denial(context.index, side);
         match &side.decision {
             SideDecision::NotIsolated => {}
-            SideDecision::Admitted(policy, position) => {
-                add("allowed", &|| format!("{}[{position}] of NetworkPolicy {}", side.direction.field(), policy.key));
-            }
+            SideDecision::Admitted(rule) => add("allowed", &|| rule.to_string()),
             SideDecision::FromOwnNode => add("allowed", &|| "no NetworkPolicy denies the pod's own node".to_owned()),
             SideDecision::Doubtful(doubt) if !is_denied => add("may be allowed", &|| doubt.to_string()),
             SideDecision::Doubtful(_) => add("may be denied", &denial),
             SideDecision::Denied => add("denied", &denial),
         }
         if is_denied && matches!(side.decision, SideDecision::Doubtful(_) | SideDecision::Denied) {
-            trace.set_object(&|| {
-                let policies = context.index.selecting_policies(&side.pod, side.direction);
-                let first = policies.into_iter().map(|policy| &policy.key).min()?;
-                Some(ObjectField::new(Kind::NetworkPolicy, first, format!("spec.{}", side.direction.field())))
-            });
+            trace.set_object(&|| side.find_denying_field());
         }
     }
 }

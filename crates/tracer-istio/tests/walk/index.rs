@@ -483,6 +483,7 @@ fn every_kind() -> Vec<Delta> {
     facts
         .into_iter()
         .chain(crate::network_policy::one_of_each_kind())
+        .chain(crate::network_policy::one_config_of_each_kind())
         .map(|fact| Delta::Upsert(Box::new(fact)))
         .collect()
 }

@@ -2,7 +2,8 @@
 
 use crate::mesh::{Mesh, call, key};
 use tracer_istio::mesh::facts::{
-    Delta, Fact, Kind, LabelSelector, NetworkPolicy, OnDemandChange, PluginPolicy, PolicyDirection, PolicySubject,
+    Delta, Enforcement, Fact, Kind, LabelSelector, NetworkPolicy, OnDemandChange, PluginConfig, PluginPolicy,
+    PolicyDirection,
 };
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Ktime;
@@ -14,13 +15,7 @@ use tracer_istio::walk::{walk, walk_mesh};
 pub(crate) fn deny(name: &str, direction: PolicyDirection) -> Fact {
     let rules = |own| (own == direction).then(Vec::new);
     let (ingress, egress) = (rules(PolicyDirection::Ingress), rules(PolicyDirection::Egress));
-    Fact::NetworkPolicy(NetworkPolicy {
-        key: key(name),
-        pods: LabelSelector::default(),
-        ingress,
-        egress,
-        is_partial: false,
-    })
+    Fact::NetworkPolicy(NetworkPolicy::new(key(name), LabelSelector::default(), ingress, egress))
 }
 
 pub(crate) fn one_of_each_kind() -> Vec<Fact> {
@@ -33,9 +28,14 @@ pub(crate) fn one_of_each_kind() -> Vec<Fact> {
         Fact::CalicoNetworkPolicy,
         Fact::CalicoGlobalNetworkPolicy,
     ];
-    let policy = PluginPolicy { key: key("other/policy"), subjects: vec![PolicySubject::default()] };
+    let policy = PluginPolicy { key: key("other/policy"), parts: Vec::new() };
     let of_plugins = of_plugins.map(|to_fact| to_fact(policy.clone()));
     of_plugins.into_iter().chain([deny("other/policy", PolicyDirection::Ingress)]).collect()
+}
+
+pub(crate) fn one_config_of_each_kind() -> [Fact; 3] {
+    let config = PluginConfig { key: key("other/config"), conflicts: Vec::new(), enforcement: Enforcement::Usual };
+    [Fact::CalicoTier, Fact::CiliumConfig, Fact::FelixConfiguration].map(|to_fact| to_fact(config.clone()))
 }
 
 #[test]

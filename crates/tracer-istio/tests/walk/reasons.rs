@@ -105,6 +105,20 @@ const TESTED_WITH_REPLIES: &[(Reason, Option<Cause>)] = &[
     (Reason::InvalidResponse, None),
 ];
 
+/// The causes that `tests/commands/gaps/plugins.rs` of the client or `tests/flow/network_policy.rs` of the engine covers.
+const TESTED_WITH_PLUGINS: &[(Reason, Option<Cause>)] = &[
+    (Reason::PlaintextToStrict, Some(Cause::SocketLoadBalancing)),
+    (Reason::Passthrough, Some(Cause::SocketLoadBalancing)),
+    (Reason::Blackhole, Some(Cause::SocketLoadBalancing)),
+    (Reason::NoVirtualHost, Some(Cause::SocketLoadBalancing)),
+    (Reason::AuthorizationDenied, Some(Cause::SocketLoadBalancing)),
+    (Reason::AmbientPolicyDenied, Some(Cause::SocketLoadBalancing)),
+    (Reason::Refused, Some(Cause::SocketLoadBalancing)),
+    (Reason::NetworkPolicyDenied, Some(Cause::PolicyHttpRule)),
+    (Reason::Refused, Some(Cause::PortNotInService)),
+    (Reason::Dropped, Some(Cause::PortNotInService)),
+];
+
 /// The causes of ambient mode that `tests/commands/ambient.rs` of the client or `tests/flow/ambient.rs` of the engine covers.
 const TESTED_IN_AMBIENT_MODE: &[(Reason, Option<Cause>)] = &[
     (Reason::AmbientPolicyDenied, Some(Cause::HttpRuleAtZtunnel)),
@@ -468,7 +482,7 @@ fn covers_every_reason_and_cause() {
         .iter()
         .map(|(reason, cause, _)| (*reason, *cause))
         .chain(TESTED_WITH_EVENTS)
-        .chain(TESTED_WITH_REPLIES.iter().chain(TESTED_IN_AMBIENT_MODE).copied())
+        .chain(TESTED_WITH_REPLIES.iter().chain(TESTED_IN_AMBIENT_MODE).chain(TESTED_WITH_PLUGINS).copied())
         .collect();
     // `walk` never returns the cause `ConfigurationTooNew`. `tests/flow/late_facts.rs` tests this cause.
     // The tests of `explain` cover the reasons and causes of gateways, and demand a case for each of them.

@@ -10,7 +10,6 @@ use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Mutex;
-use tracer_istio::mesh::facts::Kind;
 use tracer_istio::net::Ktime;
 use tracer_objects::Istiod;
 use tracer_objects::object::{ObjectKind, ObjectRef};
@@ -115,7 +114,7 @@ impl ApiCollection {
         let group = self.kind.group();
         group.ends_with(".istio.io")
             || group == "gateway.networking.k8s.io"
-            || Kind::PLUGIN_POLICIES.contains(&self.kind.fact_kind())
+            || self.kind.fact_kind().is_of_plugin() && !group.is_empty()
     }
 
     /// Returns whether the collection may be so large that a single response with all objects could overload an API
@@ -142,7 +141,7 @@ impl ApiCollection {
             Self { node: Some(node), .. } => Some(format!("spec.nodeName={node}")),
             // No object can have this name.
             Self { is_gate: true, .. } => Some("metadata.name=-".to_owned()),
-            _ => None,
+            _ => self.kind.only_name().map(|name| format!("metadata.name={name}")),
         }
     }
 

@@ -18,14 +18,17 @@ impl WatchedCollection {
             (ObjectKind::ConfigMap, WatchScope::Object { namespace, .. }) if is_dns_label(namespace) => {
                 (format!(" -n {namespace}"), "role", "mesh-tracer-mesh-config", "configmaps")
             }
-            (kind, _) if kind.fact_kind().is_network_policy() || kind.is_of_gateways() => {
-                (String::new(), "clusterrole", &*policy_role, &*policies)
+            (kind, _)
+                if kind.fact_kind().is_network_policy() || kind.fact_kind().is_of_plugin() || kind.is_of_gateways() =>
+            {
+                (String::new(), "clusterrole", &*policy_role, policies.trim_end_matches('.'))
             }
             _ => return Vec::new(),
         };
         let Some(account) = find_account(why) else { return Vec::new() };
+        let only = self.kind.only_name().map(|name| format!(" --resource-name={name}")).unwrap_or_default();
         vec![
-            format!("kubectl{scope} create {role} {name} --verb=list,watch --resource={resource}"),
+            format!("kubectl{scope} create {role} {name} --verb=list,watch --resource={resource}{only}"),
             format!("kubectl{scope} create {role}binding {name} --{role}={name} --serviceaccount={account}"),
         ]
     }

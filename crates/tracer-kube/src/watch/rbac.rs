@@ -39,8 +39,9 @@ impl RbacRule {
         Self::for_kind(collection.kind, collection.single.iter().map(|(_, name)| name.clone()).collect())
     }
 
-    /// Returns the rule for the objects with these names. Without names, it covers all objects of the kind.
-    fn for_kind(kind: ObjectKind, names: Vec<String>) -> Self {
+    /// Returns the rule for the objects with these names. Without names, it covers all objects of the kind that are read.
+    fn for_kind(kind: ObjectKind, mut names: Vec<String>) -> Self {
+        names.extend(kind.only_name().map(str::to_owned));
         Self { group: kind.group(), resources: vec![kind.plural()], names, verbs: WATCH_VERBS.to_vec() }
     }
 
@@ -60,17 +61,21 @@ impl Rbac {
 
     /// Returns the ServiceAccount and its ClusterRole as YAML. They need no namespace of Istio.
     ///
-    /// ConfigMaps often contain confidential settings, so the ClusterRole covers only those named `istio`. This is
-    /// enough for the revision `default` in any namespace.
+    /// ConfigMaps often contain confidential settings, so the ClusterRole covers only those named `istio` and
+    /// `cilium-config`. This is enough for the revision `default` in any namespace.
     pub fn cluster_manifest(&self) -> String {
         let Self { namespace, istio: _, events } = self;
         let mut groups: BTreeMap<&str, RbacRule> = BTreeMap::new();
-        for kind in ObjectKind::ALL.into_iter().filter(|kind| *kind != ObjectKind::ConfigMap) {
+        for kind in
+            ObjectKind::ALL.into_iter().filter(|kind| *kind != ObjectKind::ConfigMap && kind.only_name().is_none())
+        {
             let rule = groups.entry(kind.group()).and_modify(|rule| rule.resources.push(kind.plural()));
             rule.or_insert_with(|| RbacRule::for_kind(kind, Vec::new()));
         }
         let mut rules: Vec<RbacRule> = groups.into_values().collect();
         rules.push(RbacRule::for_kind(ObjectKind::ConfigMap, vec!["istio".to_owned()]));
+        let named = ObjectKind::ALL.into_iter().filter(|kind| kind.only_name().is_some());
+        rules.extend(named.map(|kind| RbacRule::for_kind(kind, Vec::new())));
         rules.extend(events.then(RbacRule::for_events));
         let mut text = String::new();
         push_object(&mut text, "v1", "ServiceAccount", Some(namespace), "");

@@ -389,7 +389,7 @@ impl CollectionWatcher {
                 debug!("{watched}: {state}");
             }
             // Most clusters lack the kinds of the network plugins.
-            WatchState::NotServed if watched.kind.fact_kind().is_network_policy() => debug!("{watched}: {state}"),
+            WatchState::NotServed if watched.kind.fact_kind().is_of_plugin() => debug!("{watched}: {state}"),
             WatchState::Withheld { .. } if watched.kind.is_optional() => info!("{watched}: {state}"),
             WatchState::Withheld { .. } => debug!("{watched}: {state}"),
             WatchState::NotServed => info!("{watched}: {state}"),

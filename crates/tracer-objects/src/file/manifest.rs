@@ -221,7 +221,10 @@ impl Manifests {
         let (kind, namespace) = (phrase(source.kind()), source.namespace());
         let name = || source.describe();
         if let Some(unread) = delta.as_ref().and_then(Delta::unread) {
-            if unread.values.iter().any(is_invalid) {
+            // A newer plugin may accept the value.
+            if source.fact_kind().is_some_and(Kind::is_of_plugin) {
+                self.gaps.push(ChangeGap::unsimulated(unread.to_string(), GapScope::Marked));
+            } else if unread.values.iter().any(is_invalid) {
                 return Err(ManifestError::InvalidValue { place: place(), object: unread.clone() });
             } else if unread.values.iter().any(|value| *value.why == *TOO_LARGE) {
                 self.gaps.push(ChangeGap::unread(unread.to_string(), GapScope::of(namespace)));

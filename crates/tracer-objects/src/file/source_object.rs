@@ -166,8 +166,8 @@ impl SourceObject {
             FactsError::Malformed { place: place.clone(), document, line, column, why }
         })?;
         let mut value = schema::convert_object(&tree);
-        let [api_version, kind, ..] = read_head(&value);
-        let known_kind = ObjectKind::from_api(&api_version, &kind);
+        let [api_version, kind, _, name] = read_head(&value);
+        let known_kind = ObjectKind::from_api(&api_version, &kind).map(|kind| kind.for_name(&name));
         let is_cluster_scoped = match known_kind {
             Some(kind) => !kind.is_namespaced(),
             None => kind.starts_with("Cluster") || CLUSTER_SCOPED.contains(&&*kind),

@@ -28,9 +28,19 @@ pub(super) fn find_unsimulated(object: &Object) -> Vec<UnsimulatedField> {
         field.subject = labels.get("istio.io/rev").map(|revision| to_name(revision));
     }
     if let Object::Service(service) = object {
-        fields.extend(find_external_addresses(service).chain(find_source_ranges(service)));
+        fields.extend(
+            find_external_addresses(service).chain(find_source_ranges(service)).chain(find_global_mark(service)),
+        );
     }
     fields
+}
+
+/// Returns the mark for a Service that Cilium's Cluster Mesh shares between clusters.
+fn find_global_mark(service: &Service) -> Option<UnsimulatedField> {
+    service.metadata.annotations.get("service.cilium.io/global")?.eq_ignore_ascii_case("true").then(|| {
+        let (path, scope) = ("metadata.annotations[service.cilium.io/global]".into(), FieldScope::PluginBalancer);
+        UnsimulatedField { path, is_known: true, scope, digest: 0, subject: None }
+    })
 }
 
 /// Returns the mark for a load balancer that does not admit all clients.

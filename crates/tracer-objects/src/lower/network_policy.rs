@@ -1,12 +1,8 @@
-//! Lowers NetworkPolicies, and the policies of network plugins.
+//! Lowers NetworkPolicies.
 
 use super::values::{MAX_UNREAD, ValueParser, to_name, to_object_key};
 use crate::object::{self, IntOrString, IpBlock, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicyRule};
-use std::collections::BTreeMap;
-use tracer_istio::mesh::facts::{
-    LabelSelector, NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, PluginPolicy, PolicySubject, PortSelection,
-};
-use tracer_istio::mesh::network_policy::NAMESPACE_NAME_LABEL;
+use tracer_istio::mesh::facts::{NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, PortSelection};
 
 pub(super) fn lower_network_policy(policy: &object::NetworkPolicy, values: &mut ValueParser) -> NetworkPolicy {
     let object::NetworkPolicy { metadata, spec } = policy;
@@ -25,7 +21,7 @@ pub(super) fn lower_network_policy(policy: &object::NetworkPolicy, values: &mut 
     let ingress = has_ingress.then(|| lower_rules(ingress, true, values));
     let egress = has_egress.then(|| lower_rules(egress, false, values));
     let is_partial = values.count_unread() > earlier || values.count_unread() >= MAX_UNREAD || is_skipped("spec");
-    NetworkPolicy { key: to_object_key(metadata), pods, ingress, egress, is_partial }
+    NetworkPolicy { is_partial, ..NetworkPolicy::new(to_object_key(metadata), pods, ingress, egress) }
 }
 
 fn lower_rules(rules: &[Option<NetworkPolicyRule>], is_ingress: bool, values: &mut ValueParser) -> Vec<NetworkRule> {
@@ -38,10 +34,10 @@ fn lower_rules(rules: &[Option<NetworkPolicyRule>], is_ingress: bool, values: &m
             values.add_unread(field(other), "", &format!("is not a field of an {list} rule"));
         }
         let (peers_field, ports_field) = (field(own), field("ports"));
-        NetworkRule {
-            peers: peers.iter().filter_map(|peer| lower_peer(&peers_field, peer, values)).collect(),
-            ports: ports.iter().filter_map(|port| lower_port(&ports_field, port, values)).collect(),
-        }
+        NetworkRule::new(
+            peers.iter().filter_map(|peer| lower_peer(&peers_field, peer, values)).collect(),
+            ports.iter().filter_map(|port| lower_port(&ports_field, port, values)).collect(),
+        )
     };
     rules.iter().enumerate().map(lower).collect()
 }
@@ -94,64 +90,4 @@ fn lower_port(field: &str, port: &NetworkPolicyPort, values: &mut ValueParser) -
         (Some(IntOrString::Int(_)), None) => return None,
     };
     Some(NetworkPort { transport, ports })
-}
-
-/// Lowers the selectors of a policy. A condition that is not understood is left out, so the fact may select more pods.
-pub(super) fn lower_plugin_policy(policy: &object::PluginPolicy, values: &mut ValueParser) -> PluginPolicy {
-    let object::PluginPolicy { metadata, spec, specs } = policy;
-    let mut subjects: Vec<_> = spec.iter().chain(specs).filter_map(|spec| lower_subject(spec, values)).collect();
-    if metadata.unread.iter().any(|value| value.field.starts_with("spec")) {
-        subjects = vec![PolicySubject::default()];
-    }
-    PluginPolicy { key: to_object_key(metadata), subjects }
-}
-
-fn lower_subject(spec: &object::PluginPolicySpec, values: &mut ValueParser) -> Option<PolicySubject> {
-    let object::PluginPolicySpec { subject, endpoint_selector, node_selector, selector } = spec;
-    let mut parse = |selector: Option<&object::LabelSelector>| -> LabelSelector {
-        selector.map(|selector| values.parse_selector("spec", selector)).unwrap_or_default()
-    };
-    let (namespaces, pods) = match endpoint_selector {
-        Some(selector) => split_cilium_selector(selector),
-        None if node_selector.is_some() => return None,
-        None if !selector.is_empty() => (None, Some(read_calico_selector(selector))),
-        None => {
-            let namespaces = subject.namespaces.clone().or_else(|| subject.pods.namespace_selector.clone());
-            (namespaces, subject.pods.pod_selector.clone())
-        }
-    };
-    Some(PolicySubject { namespaces: parse(namespaces.as_ref()), pods: parse(pods.as_ref()) })
-}
-
-/// Returns the conditions of a selector of Cilium on the namespace's name, and those on the pod's labels.
-fn split_cilium_selector(
-    selector: &object::LabelSelector,
-) -> (Option<object::LabelSelector>, Option<object::LabelSelector>) {
-    let keep = |rename: fn(&str) -> Option<&str>| {
-        let rename =
-            |key: &str| rename(key.strip_prefix("k8s:").or(key.strip_prefix("any:")).unwrap_or(key)).map(str::to_owned);
-        let labels = selector.match_labels.iter().filter_map(|(key, value)| Some((rename(key)?, value.clone())));
-        let expressions = selector.match_expressions.iter().filter_map(|expression| {
-            Some(object::LabelSelectorRequirement { key: rename(&expression.key)?, ..expression.clone() })
-        });
-        Some(object::LabelSelector { match_labels: labels.collect(), match_expressions: expressions.collect() })
-    };
-    (
-        keep(|key| (key == "io.kubernetes.pod.namespace").then_some(NAMESPACE_NAME_LABEL)),
-        keep(|key| (!key.contains(':') && !key.starts_with("io.")).then_some(key)),
-    )
-}
-
-/// Returns the labels that an expression such as `app == 'db' && has(tier)` requires.
-fn read_calico_selector(expression: &str) -> object::LabelSelector {
-    let is_conjunction = !expression.contains("||") && !expression.replace("!=", "").contains('!');
-    let required = expression.split("&&").filter(|_| is_conjunction).filter_map(|condition| {
-        let (key, value) = condition.split_once("==")?;
-        let (key, value) = (key.trim(), value.trim().strip_prefix(['\'', '"'])?.strip_suffix(['\'', '"'])?);
-        // Calico adds labels of its own, for example with the pod's namespace and service account.
-        let is_added = ["projectcalico.org/", "pcns.", "pcsa."].iter().any(|prefix| key.starts_with(prefix));
-        let is_plain = |text: &str| text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c));
-        (is_plain(key) && is_plain(value) && !is_added).then(|| (key.to_owned(), value.to_owned()))
-    });
-    object::LabelSelector { match_labels: required.collect::<BTreeMap<_, _>>(), match_expressions: Vec::new() }
 }

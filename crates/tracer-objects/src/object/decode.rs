@@ -82,6 +82,7 @@ impl ObjectKind {
         if let Object::ConfigMap(ConfigMap { metadata, data }) = &mut object {
             data.injector.take_if(|_| !is_injector(&metadata.name));
         }
+        object.reduce_plugin_policy();
         // Only a Gateway's status is compared with the generation. In other objects, it would make equal ones differ.
         if self != Self::Gateway {
             object.metadata_mut().generation = 0;

@@ -396,7 +396,7 @@ impl From<FullContainer> for Container {
 }
 
 impl Annotations {
-    const KEPT: [&str; 24] = [
+    const KEPT: [&str; 25] = [
         "ambient.istio.io/bypass-inbound-capture",
         "ambient.istio.io/dns-capture",
         "ambient.istio.io/redirection",
@@ -413,6 +413,7 @@ impl Annotations {
         "prometheus.io/port",
         "prometheus.io/scrape",
         EmbeddedProxyConfig::ANNOTATION,
+        "service.cilium.io/global",
         "sidecar.istio.io/interceptionMode",
         "sidecar.istio.io/status",
         "traffic.sidecar.istio.io/excludeInboundPorts",

@@ -1,4 +1,4 @@
-//! Kubernetes' NetworkPolicy, and the selectors of the policies that network plugins define.
+//! Kubernetes' NetworkPolicy.
 
 use super::kubernetes::api_structs;
 use super::{IntOrString, LabelSelector, Metadata};
@@ -35,34 +35,4 @@ api_structs! {
         port: Option<IntOrString>,
         end_port: Option<i64>,
     }
-
-    /// A policy of Cilium, of Calico or of the group `policy.networking.k8s.io`.
-    PluginPolicy {
-        metadata: Metadata,
-        spec: Option<PluginPolicySpec>,
-        /// Cilium's alternative to `spec`.
-        specs: Vec<PluginPolicySpec>,
-    }
-    PluginPolicySpec {
-        /// The pods of a policy of `policy.networking.k8s.io`.
-        subject: AdminPolicySubject,
-        /// The pods of a policy of Cilium.
-        endpoint_selector: Option<LabelSelector>,
-        /// The nodes of a policy of Cilium that is not for pods.
-        node_selector: Option<LabelSelector>,
-        /// The pods of a policy of Calico, as an expression.
-        selector: String,
-    }
-    AdminPolicySubject {
-        namespaces: Option<LabelSelector>,
-        pods: NetworkPolicyPeer,
-    }
 }
-
-pub type AdminNetworkPolicy = PluginPolicy;
-pub type BaselineAdminNetworkPolicy = PluginPolicy;
-pub type ClusterNetworkPolicy = PluginPolicy;
-pub type CiliumNetworkPolicy = PluginPolicy;
-pub type CiliumClusterwideNetworkPolicy = PluginPolicy;
-pub type CalicoNetworkPolicy = PluginPolicy;
-pub type CalicoGlobalNetworkPolicy = PluginPolicy;

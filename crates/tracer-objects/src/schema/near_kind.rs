@@ -5,7 +5,7 @@ use super::{ApiKind, SCHEMA, Shape, group_of};
 use std::sync::LazyLock;
 
 /// The group and the name of the kinds that are read, but have no schema.
-const FURTHER_KINDS: [(&str, &str); 17] = [
+const FURTHER_KINDS: [(&str, &str); 21] = [
     ("", "Secret"),
     ("admissionregistration.k8s.io", "MutatingWebhookConfiguration"),
     ("apps.kruise.io", "CloneSet"),
@@ -13,16 +13,20 @@ const FURTHER_KINDS: [(&str, &str); 17] = [
     ("argoproj.io", "Rollout"),
     ("cilium.io", "CiliumClusterwideNetworkPolicy"),
     ("cilium.io", "CiliumNetworkPolicy"),
+    ("crd.projectcalico.org", "FelixConfiguration"),
     ("crd.projectcalico.org", "GlobalNetworkPolicy"),
     ("crd.projectcalico.org", "NetworkPolicy"),
+    ("crd.projectcalico.org", "Tier"),
     ("monitoring.coreos.com", "PodMonitor"),
     ("monitoring.coreos.com", "ServiceMonitor"),
     ("networking.k8s.io", "Ingress"),
     ("policy.networking.k8s.io", "AdminNetworkPolicy"),
     ("policy.networking.k8s.io", "BaselineAdminNetworkPolicy"),
     ("policy.networking.k8s.io", "ClusterNetworkPolicy"),
+    ("projectcalico.org", "FelixConfiguration"),
     ("projectcalico.org", "GlobalNetworkPolicy"),
     ("projectcalico.org", "NetworkPolicy"),
+    ("projectcalico.org", "Tier"),
 ];
 
 /// The kinds that are read. Their versions are unknown here.

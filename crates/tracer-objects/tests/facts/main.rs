@@ -8,6 +8,7 @@ mod istio_objects;
 mod kubernetes_objects;
 mod limits;
 mod mistakes;
+mod plugins;
 mod protocols;
 
 use std::path::{Path, PathBuf};

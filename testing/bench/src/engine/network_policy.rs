@@ -14,7 +14,7 @@ use super::{ANSWER, CALLS, ExplainBench, FOLDER, TCP_PORT, namespace};
 use crate::report::BenchReport;
 use crate::versions::{ComparisonArgs, VersionPair, add_ratio};
 
-const POLICIES: u32 = 10_000;
+pub(super) const POLICIES: u32 = 10_000;
 
 #[derive(clap::Args)]
 pub(crate) struct PolicyBenchArgs {
@@ -57,7 +57,7 @@ pub(crate) fn run_policy_bench(workspace: &Workspace, args: &PolicyBenchArgs) ->
 }
 
 /// Returns the processor time of a whole run in seconds, and that of one call in microseconds.
-fn measure_explain(bench: &ExplainBench, programs: &Path) -> Result<[f64; 2]> {
+pub(super) fn measure_explain(bench: &ExplainBench, programs: &Path) -> Result<[f64; 2]> {
     let bench = ExplainBench { program: programs.join("mesh-tracer"), folder: bench.folder.clone() };
     let seconds = |calls| bench.processor_seconds(&["explain", "--batch", calls, "--facts", "policies.json"]);
     let (without, with) = (seconds("none.jsonl")?, seconds("working.jsonl")?);
@@ -77,7 +77,7 @@ fn measure_daemon(builder: DaemonBuilder<'_>) -> Result<[f64; 2]> {
 }
 
 /// Returns a policy that isolates the pods of one Service in both directions. Its last rules admit the generated calls.
-fn policy(service: u32) -> Value {
+pub(super) fn policy(service: u32) -> Value {
     let app = |service: u32| json!({"matchLabels": {"app": format!("app-{service}")}});
     let (neighbour, all) = (json!([{"podSelector": app(service + 1)}]), json!([{"namespaceSelector": {}}]));
     let (http, tcp) = (json!([{"port": 8080}]), json!([{"port": 15012}, {"port": TCP_PORT}]));

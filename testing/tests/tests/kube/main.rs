@@ -208,7 +208,7 @@ async fn start_server(options: ApiServerOptions) -> ApiServer {
 }
 
 fn plugin_kinds() -> impl Iterator<Item = ObjectKind> {
-    ObjectKind::ALL.into_iter().filter(|kind| Kind::PLUGIN_POLICIES.contains(&kind.fact_kind()))
+    ObjectKind::ALL.into_iter().filter(|kind| kind.fact_kind().is_of_plugin() && !kind.group().is_empty())
 }
 
 /// Returns a CRD without a schema for the policies of a network plugin.

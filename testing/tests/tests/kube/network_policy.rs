@@ -60,3 +60,23 @@ async fn works_without_the_right_and_reads_policies_once_it_is_granted() {
     watcher.wait_until("the policies", is_read).await;
     watcher.stop().await;
 }
+
+#[tokio::test]
+async fn reads_the_one_config_map_of_cilium_once_that_is_granted() {
+    let config_map = |namespace: &str, name: &str, value: &str| {
+        let metadata = json!({ "name": name, "namespace": namespace });
+        json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": { "bpf-lb-sock": value } })
+    };
+    let server = start_server(ApiServerOptions::default()).await;
+    apply_released_roles(&server).await;
+    let mut watcher = read_one_namespace(&server).await;
+    let names = [("kube-system", "other"), ("other", "cilium-config"), ("kube-system", "cilium-config")];
+    apply_all(&server, names.map(|(namespace, name)| config_map(namespace, name, "true"))).await;
+    watcher.wait_until("the refusal", |w| w.index.is_withheld(Kind::CiliumConfig)).await;
+    crate::apply_roles(&server).await;
+    watcher.wait_until("the setting", |w| w.index.socket_balancer().is_some()).await;
+    apply_all(&server, [config_map("kube-system", "cilium-config", "false")]).await;
+    watcher.wait_until("its change", |w| w.index.socket_balancer().is_none()).await;
+    assert_eq!(watcher.index.count_objects(Kind::CiliumConfig), 1);
+    watcher.stop().await;
+}

@@ -17,6 +17,7 @@ use tracer_istio::mesh::index::Index;
 use tracer_istio::mesh::network_policy::{
     describe_closed_dns_cache, find_all_cut_lifelines, find_all_cut_off_from_dns_cache,
 };
+use tracer_istio::mesh::plugin::find_all_conflicts;
 use tracer_istio::net::{Ktime, Name};
 use tracer_istio::verdict::Class;
 use tracer_istio::walk::outcome::{CallSource, Caveat};
@@ -65,6 +66,7 @@ impl ChangeReview {
         let was_cut: HashSet<_> =
             find_all_cut_lifelines(index).into_iter().map(|cut| (cut.pod, cut.lifeline)).collect();
         let (lacked_dns_cache, istiods) = (find_all_cut_off_from_dns_cache(index), UsedIstiod::find_all(index, as_of));
+        let conflicts = find_all_conflicts(index);
         let applied_facts = || manifests.deltas.iter().filter_map(Delta::fact);
         let declared = applied_facts().filter(|fact| fact.kind() == Kind::Namespace).map(|fact| fact.key().name);
         let known_namespaces = KnownNamespaces::new(index, declared);
@@ -116,6 +118,10 @@ impl ChangeReview {
         for object in facts_objects.filter(|object| object.is_unsimulated) {
             let text = format!("the effect of {} {} is not simulated", object.kind.name(), object.key);
             gaps.push(ChangeGap::unsimulated(text, GapScope::Marked));
+        }
+        for (key, setting) in find_all_conflicts(facts.index()).iter().filter(|(key, _)| !conflicts.contains_key(key)) {
+            let text = format!("for the pods of namespace {}, {}", key.1, setting.describe());
+            gaps.push(ChangeGap { text, kind: GapKind::NetworkPlugin, scope: GapScope::Marked });
         }
         gaps.extend(find_typos(&facts, &workloads, &known_namespaces));
         gaps.extend(find_unknown_namespaces(applied_facts(), &workloads, &known_namespaces));

@@ -1,5 +1,7 @@
 //! NetworkPolicies: the clusters with a known truth, their fixes, and the cases that depend on the network plugin.
 
+mod plugins;
+
 use super::kubectl_simulator::ClusterObjects;
 use super::{answer_batch, crate_path, create_explainer, parse_lines, read, text_set};
 use serde_json::{Value, json};
@@ -193,16 +195,6 @@ fn is_careful_where_network_plugins_differ() {
             ),
             "shop/web",
             "CiliumNetworkPolicy shop/c",
-        ),
-        (
-            beside(
-                "projectcalico.org/v3",
-                "NetworkPolicy",
-                "shop/c",
-                "spec: {selector: \"app == 'db'\", ingress: [{action: Allow}]}",
-            ),
-            "shop/web",
-            "CalicoNetworkPolicy shop/c",
         ),
     ] {
         let answer = ask(&shop(&[objects]), from, DB);

@@ -79,7 +79,7 @@ fn covers_peer(wide: &NetworkPeer, narrow: &NetworkPeer) -> bool {
         (NetworkPeer::Block { cidr, except }, NetworkPeer::Block { cidr: part, except: holes }) => {
             cidr.contains(part) && except.iter().all(|hole| holes.contains(hole))
         }
-        _ => false,
+        _ => wide == narrow,
     }
 }
 

@@ -146,7 +146,7 @@ fn compare_connections<'i>(old: Option<CallEnd<'i>>, new: CallEnd<'i>) -> Option
     let is_same_wire =
         old.is_none_or(|old| discriminant(&*old.scope.proxy.enrolment) == discriminant(&*proxy.enrolment));
     let is_total = admits.is_empty() && is_same_wire && decide_alone(index, &policies);
-    Some((is_total, policies.iter().map(|policy| (Kind::NetworkPolicy, policy.key.clone())).collect()))
+    Some((is_total, policies.iter().map(|policy| (policy.terms.kind, policy.key.clone())).collect()))
 }
 
 impl<'i> CallEnd<'i> {
@@ -226,9 +226,9 @@ impl<'i> CallEnd<'i> {
                 proxy.template.named_ports.iter().any(|named| (&named.name, named.number) == (name, port))
             }
         };
-        let rules = policies.iter().flat_map(|policy| &policy.ingress).flatten();
+        let rules = super::list_admissions(&policies, PolicyDirection::Ingress).into_iter();
         let rules = rules.filter(|rule| rule.ports.is_empty() || rule.ports.iter().any(has_port));
-        let rules = rules.map(|rule| NetworkRule { peers: rule.peers.clone(), ports: Vec::new() });
+        let rules = rules.map(|rule| NetworkRule::new(rule.peers, Vec::new()));
         (!policies.is_empty() && !proxy.host_network).then(|| rules.collect())
     }
 }

@@ -70,6 +70,8 @@ pub enum FieldScope {
     Gateway,
     /// The same, if a policy of the gateway has a condition on the original client's address.
     ClientAddress,
+    /// Those whose endpoint the network plugin chooses.
+    PluginBalancer,
 }
 
 impl FieldScope {

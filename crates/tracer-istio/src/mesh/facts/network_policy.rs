@@ -1,20 +1,24 @@
 //! Kubernetes' NetworkPolicies, and the policies of other kinds that network plugins enforce.
 
-use super::{Kind, LabelExpression, LabelOperator, LabelSelector, Labels, ObjectKey, Transport};
+use super::{
+    Fact, Kind, LabelExpression, LabelOperator, LabelSelector, Labels, ObjectKey, PeerCondition, PolicyTerms,
+    RuleAction, RuleTerms, Transport,
+};
 use crate::net::Name;
 use ipnet::IpNet;
 
-/// A NetworkPolicy of `networking.k8s.io`, with the defaults that the API server applies.
+/// A NetworkPolicy of `networking.k8s.io`, with the defaults that the API server applies, or a part of a [`PluginPolicy`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NetworkPolicy {
     pub key: ObjectKey,
     pub pods: LabelSelector,
-    /// `None` if the policy does not isolate its pods for ingress. An empty list admits nothing.
+    /// `None` if the policy does not apply to ingress. An empty list admits nothing.
     pub ingress: Option<Vec<NetworkRule>>,
     /// Like `ingress`, for the connections that the pods open.
     pub egress: Option<Vec<NetworkRule>>,
     /// A value of the spec could not be read. The policy may select fewer pods, and its rules are uncertain.
     pub is_partial: bool,
+    pub terms: PolicyTerms,
 }
 
 /// The side of a connection that a policy restricts.
@@ -24,13 +28,14 @@ pub enum PolicyDirection {
     Ingress,
 }
 
-/// An item of `ingress` or `egress`. It admits a connection that matches one peer and one port.
+/// An item of `ingress` or `egress`. It decides a connection that matches one peer and one port.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NetworkRule {
     /// Empty: all peers.
     pub peers: Vec<NetworkPeer>,
     /// Empty: all ports and protocols.
     pub ports: Vec<NetworkPort>,
+    pub terms: RuleTerms,
 }
 
 /// An item of `from` or `to`.
@@ -45,6 +50,8 @@ pub enum NetworkPeer {
         cidr: IpNet,
         except: Vec<IpNet>,
     },
+    /// A peer that only the policy of a plugin can express.
+    Matching(PeerCondition),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -62,23 +69,57 @@ pub enum PortSelection {
     Named(Name),
 }
 
-/// A policy of one of [`Kind::PLUGIN_POLICIES`]. Its rules are not read, only the pods to which they may apply.
+/// A policy of one of [`Kind::PLUGIN_POLICIES`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PluginPolicy {
     /// A policy with a namespace applies only there.
     pub key: ObjectKey,
-    pub subjects: Vec<PolicySubject>,
+    /// One for each spec. A part that applies to neither direction is a rule for nodes, which is not simulated.
+    pub parts: Vec<NetworkPolicy>,
 }
 
-/// A set of pods that includes all pods which a [`PluginPolicy`] selects.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct PolicySubject {
-    pub namespaces: LabelSelector,
-    pub pods: LabelSelector,
+impl PluginPolicy {
+    /// Returns `None` unless the kind is one of [`Kind::PLUGIN_POLICIES`].
+    pub fn into_fact(self, kind: Kind) -> Option<Fact> {
+        Some(match kind {
+            Kind::AdminNetworkPolicy => Fact::AdminNetworkPolicy(self),
+            Kind::BaselineAdminNetworkPolicy => Fact::BaselineAdminNetworkPolicy(self),
+            Kind::ClusterNetworkPolicy => Fact::ClusterNetworkPolicy(self),
+            Kind::CiliumNetworkPolicy => Fact::CiliumNetworkPolicy(self),
+            Kind::CiliumClusterwideNetworkPolicy => Fact::CiliumClusterwideNetworkPolicy(self),
+            Kind::CalicoNetworkPolicy => Fact::CalicoNetworkPolicy(self),
+            Kind::CalicoGlobalNetworkPolicy => Fact::CalicoGlobalNetworkPolicy(self),
+            _ => return None,
+        })
+    }
+}
+
+impl NetworkRule {
+    /// Creates a rule of a NetworkPolicy.
+    pub fn new(peers: Vec<NetworkPeer>, ports: Vec<NetworkPort>) -> Self {
+        Self { peers, ports, terms: RuleTerms::default() }
+    }
+
+    /// Returns whether a NetworkPolicy can have this rule.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.terms.action == RuleAction::Allow
+            && self.terms.inspection.is_none()
+            && !self.peers.iter().any(|peer| matches!(peer, NetworkPeer::Matching(_)))
+    }
 }
 
 impl NetworkPolicy {
-    /// Returns the rules for a direction, or `None` if the policy does not isolate its pods for it.
+    /// Creates a policy of the kind NetworkPolicy.
+    pub fn new(
+        key: ObjectKey,
+        pods: LabelSelector,
+        ingress: Option<Vec<NetworkRule>>,
+        egress: Option<Vec<NetworkRule>>,
+    ) -> Self {
+        Self { key, pods, ingress, egress, is_partial: false, terms: PolicyTerms::of_kind(Kind::NetworkPolicy) }
+    }
+
+    /// Returns the rules for a direction, or `None` if the policy does not apply to it.
     pub fn rules(&self, direction: PolicyDirection) -> Option<&[NetworkRule]> {
         match direction {
             PolicyDirection::Egress => self.egress.as_deref(),
@@ -144,7 +185,7 @@ macro_rules! plugin_policy {
 }
 
 impl Kind {
-    /// The kinds of network policies that are read, but not simulated.
+    /// The kinds of network policies besides NetworkPolicy.
     pub const PLUGIN_POLICIES: [Kind; 7] = [
         Kind::AdminNetworkPolicy,
         Kind::BaselineAdminNetworkPolicy,

@@ -9,7 +9,7 @@ use crate::mesh::facts::{
     Delta, DestinationRule, ExportTo, Fact, Kind, ObjectKey, OnDemandChange, Pod, RouteParentKind, UnreadObject,
 };
 use crate::net::{Ktime, Name};
-use crate::{gateway_kind, plugin_policy};
+use crate::{gateway_kind, plugin_config, plugin_policy};
 use rustc_hash::FxHashMap as HashMap;
 use std::hash::Hash;
 use std::sync::Arc;
@@ -77,8 +77,11 @@ impl Index {
             Fact::BackendTLSPolicy(policy) => self.backend_tls_policies.upsert(policy).is_some(),
             Fact::ProxyConfig(config) => self.proxy_configs.upsert(config).is_some(),
             gateway_kind!(Fact(_)) => self.gateways.upsert(fact),
-            Fact::NetworkPolicy(policy) => self.network_policies.upsert(policy),
-            plugin_policy!(Fact(policy)) => self.network_policies.upsert_of_plugin(fact.kind(), policy),
+            Fact::NetworkPolicy(policy) => {
+                self.network_policies.upsert(fact.kind(), &policy.key, std::slice::from_ref(policy))
+            }
+            plugin_policy!(Fact(policy)) => self.network_policies.upsert(fact.kind(), &policy.key, &policy.parts),
+            plugin_config!(Fact(config)) => self.plugins.upsert(fact.kind(), config),
             Fact::RevisionTag(tag) => {
                 insert_if_changed(&mut self.revisions.webhooks, &tag.name, tag) && self.update_revisions()
             }
@@ -129,6 +132,7 @@ impl Index {
             Kind::BackendTLSPolicy => self.backend_tls_policies.remove(key).is_some(),
             Kind::ProxyConfig => self.proxy_configs.remove(key).is_some(),
             Kind::NetworkPolicy | plugin_policy!(Kind) => self.network_policies.remove(kind, key),
+            plugin_config!(Kind) => self.plugins.remove(kind, key),
             gateway_kind!(Kind) => self.gateways.remove(kind, key),
             Kind::RevisionTag => self.revisions.webhooks.remove(&key.name).is_some() && self.update_revisions(),
             Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute => {
@@ -276,10 +280,11 @@ impl Index {
             Fact::TrafficExtension(plugin) => self.traffic_extensions.contains(plugin),
             Fact::BackendTLSPolicy(policy) => self.backend_tls_policies.contains(policy),
             Fact::ProxyConfig(config) => self.proxy_configs.contains(config),
-            Fact::NetworkPolicy(policy) => self.network_policies.get(&policy.key) == Some(policy),
-            plugin_policy!(Fact(policy)) => {
-                self.network_policies.get_of_plugin(fact.kind(), &policy.key) == Some(policy)
+            Fact::NetworkPolicy(policy) => {
+                self.network_policies.get(fact.kind(), &policy.key) == Some(std::slice::from_ref(policy))
             }
+            plugin_config!(Fact(config)) => self.plugins.of_kind(fact.kind()).get(&config.key) == Some(config),
+            plugin_policy!(Fact(policy)) => self.network_policies.get(fact.kind(), &policy.key) == Some(&policy.parts),
             gateway_kind!(Fact(_)) => self.gateways.to_fact(fact.kind(), &fact.key()).as_ref() == Some(fact),
             Fact::RevisionTag(tag) => self.revisions.webhooks.get(&tag.name) == Some(tag),
             Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TCPRoute(route) | Fact::TLSRoute(route) => {
@@ -310,8 +315,8 @@ impl Index {
             Kind::TrafficExtension => self.traffic_extensions.get(key).is_some(),
             Kind::BackendTLSPolicy => self.backend_tls_policies.get(key).is_some(),
             Kind::ProxyConfig => self.proxy_configs.get(key).is_some(),
-            Kind::NetworkPolicy => self.network_policies.get(key).is_some(),
-            plugin_policy!(Kind) => self.network_policies.get_of_plugin(kind, key).is_some(),
+            plugin_config!(Kind) => self.plugins.of_kind(kind).contains_key(key),
+            Kind::NetworkPolicy | plugin_policy!(Kind) => self.network_policies.get(kind, key).is_some(),
             gateway_kind!(Kind) => self.gateways.to_fact(kind, key).is_some(),
             Kind::RevisionTag => self.revisions.webhooks.contains_key(&key.name),
             Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute => {
@@ -345,6 +350,7 @@ impl Index {
             Kind::BackendTLSPolicy => self.backend_tls_policies.keys().cloned().collect(),
             Kind::ProxyConfig => self.proxy_configs.keys().cloned().collect(),
             Kind::NetworkPolicy | plugin_policy!(Kind) => self.network_policies.keys(kind),
+            plugin_config!(Kind) => self.plugins.of_kind(kind).keys().cloned().collect(),
             gateway_kind!(Kind) => self.gateways.keys(kind),
             Kind::RevisionTag => self.revisions.webhooks.keys().map(cluster_scoped).collect(),
             Kind::HTTPRoute | Kind::GRPCRoute | Kind::TCPRoute | Kind::TLSRoute => {

@@ -1,13 +1,17 @@
 //! The network policies of the index, and the look-up of those that select a pod.
 
 use super::Index;
-use crate::mesh::facts::{Fact, Kind, NetworkPolicy, ObjectKey, PluginPolicy, Pod, PolicyDirection};
+use crate::mesh::facts::{
+    Delta, Fact, Kind, LabelOperator, LabelOwner, NetworkPolicy, ObjectKey, PeerCondition, PluginPolicy, Pod,
+    PolicyDirection,
+};
+use crate::mesh::network_policy::{NAMESPACE_NAME_LABEL, may_select, sort_by_rank};
 use crate::net::Name;
 use rustc_hash::FxHashMap as HashMap;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The policies that isolate one pod for one direction, sorted by name.
+/// The policies that may apply to one pod for one direction, in the order in which they decide.
 pub(crate) type SelectingPolicies<'a> = SmallVec<[&'a NetworkPolicy; 4]>;
 
 /// The largest number of policies in a namespace for which a scan is faster than a look-up of each label.
@@ -15,114 +19,113 @@ const MAX_SCANNED: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct NetworkPolicies {
+    /// The namespace is empty for cluster-scoped kinds.
     by_namespace: HashMap<Name, NamespacePolicies>,
-    /// The policies of other kinds by namespace, which is empty for cluster-scoped kinds.
-    of_plugins: HashMap<Name, BTreeMap<(Kind, Name), PluginPolicy>>,
-    /// The number of policies of each kind in `of_plugins`.
-    plugin_counts: BTreeMap<Kind, usize>,
+    counts: BTreeMap<Kind, usize>,
 }
 
 #[derive(Debug, Default)]
 struct NamespacePolicies {
-    by_name: BTreeMap<Name, Box<NetworkPolicy>>,
-    /// The key and value of one label that each policy requires, and the policy's name. Key and value are empty for a
-    /// policy without `matchLabels`.
-    by_label: BTreeSet<(Name, Name, Name)>,
+    /// The parts of each object.
+    by_name: BTreeMap<(Name, Kind), Box<[NetworkPolicy]>>,
+    /// The key and value of one label that each part requires of a pod or of its namespace, and the part's object. Key
+    /// and value are empty if it requires none.
+    by_label: BTreeSet<(Name, Name, (Name, Kind))>,
 }
 
-fn label_entry(policy: &NetworkPolicy) -> (Name, Name, Name) {
-    let (key, value) = policy.pods.match_labels.iter().next().cloned().unwrap_or_default();
-    (key, value, policy.key.name.clone())
+fn label_entry(policy: &NetworkPolicy) -> (Name, Name, (Name, Kind)) {
+    let mut of_namespace = policy.terms.subject.iter().filter(|_| policy.key.namespace.is_empty()).filter_map(
+        |condition| match condition {
+            PeerCondition::Label(LabelOwner::Namespace, label)
+                if label.operator == LabelOperator::In && label.values.len() == 1 =>
+            {
+                Some((label.key.clone(), label.values[0].clone()))
+            }
+            _ => None,
+        },
+    );
+    let (key, value) =
+        policy.pods.match_labels.iter().next().cloned().or_else(|| of_namespace.next()).unwrap_or_default();
+    (key, value, (policy.key.name.clone(), policy.terms.kind))
 }
 
 impl NetworkPolicies {
-    pub(super) fn get(&self, key: &ObjectKey) -> Option<&NetworkPolicy> {
-        self.by_namespace.get(&key.namespace)?.by_name.get(&key.name).map(AsRef::as_ref)
+    pub(super) fn get(&self, kind: Kind, key: &ObjectKey) -> Option<&[NetworkPolicy]> {
+        self.by_namespace.get(&key.namespace)?.by_name.get(&(key.name.clone(), kind)).map(AsRef::as_ref)
     }
 
-    pub(super) fn get_of_plugin(&self, kind: Kind, key: &ObjectKey) -> Option<&PluginPolicy> {
-        self.of_plugins.get(&key.namespace)?.get(&(kind, key.name.clone()))
-    }
-
-    /// Adds or replaces a policy. Returns whether anything changed.
-    pub(super) fn upsert(&mut self, policy: &NetworkPolicy) -> bool {
-        if self.get(&policy.key) == Some(policy) {
+    /// Adds or replaces an object. Returns whether anything changed.
+    pub(super) fn upsert(&mut self, kind: Kind, key: &ObjectKey, parts: &[NetworkPolicy]) -> bool {
+        if self.get(kind, key) == Some(parts) {
             return false;
         }
-        self.remove(Kind::NetworkPolicy, &policy.key);
-        let policies = self.by_namespace.entry(policy.key.namespace.clone()).or_default();
-        policies.by_label.insert(label_entry(policy));
-        policies.by_name.insert(policy.key.name.clone(), Box::new(policy.clone()));
+        self.remove(kind, key);
+        let policies = self.by_namespace.entry(key.namespace.clone()).or_default();
+        policies.by_label.extend(parts.iter().map(label_entry));
+        policies.by_name.insert((key.name.clone(), kind), parts.into());
+        *self.counts.entry(kind).or_default() += 1;
         true
     }
 
-    pub(super) fn upsert_of_plugin(&mut self, kind: Kind, policy: &PluginPolicy) -> bool {
-        let policies = self.of_plugins.entry(policy.key.namespace.clone()).or_default();
-        let replaced = policies.insert((kind, policy.key.name.clone()), policy.clone());
-        *self.plugin_counts.entry(kind).or_default() += usize::from(replaced.is_none());
-        replaced.as_ref() != Some(policy)
-    }
-
-    /// Removes a policy of any kind. Returns whether it existed.
+    /// Removes an object. Returns whether it existed.
     pub(super) fn remove(&mut self, kind: Kind, key: &ObjectKey) -> bool {
-        if kind != Kind::NetworkPolicy {
-            let Some(policies) = self.of_plugins.get_mut(&key.namespace) else { return false };
-            let existed = policies.remove(&(kind, key.name.clone())).is_some();
-            if policies.is_empty() {
-                self.of_plugins.remove(&key.namespace);
-            }
-            *self.plugin_counts.entry(kind).or_default() -= usize::from(existed);
-            return existed;
-        }
         let Some(policies) = self.by_namespace.get_mut(&key.namespace) else { return false };
-        let Some(removed) = policies.by_name.remove(&key.name) else { return false };
-        policies.by_label.remove(&label_entry(&removed));
+        let Some(removed) = policies.by_name.remove(&(key.name.clone(), kind)) else { return false };
+        for part in &removed {
+            policies.by_label.remove(&label_entry(part));
+        }
         if policies.by_name.is_empty() {
             self.by_namespace.remove(&key.namespace);
         }
+        *self.counts.entry(kind).or_default() -= 1;
         true
     }
 
     /// Removes all policies of a namespace, and returns their kinds and keys.
     pub(super) fn forget_namespace(&mut self, namespace: &Name) -> Vec<(Kind, ObjectKey)> {
-        let own = self.by_namespace.remove(namespace).into_iter().flat_map(|policies| policies.by_name.into_values());
-        let of_plugins = self.of_plugins.remove(namespace).into_iter().flatten();
-        let of_plugins = of_plugins.map(|((kind, _), policy)| {
-            *self.plugin_counts.entry(kind).or_default() -= 1;
-            (kind, policy.key)
-        });
-        own.map(|policy| (Kind::NetworkPolicy, policy.key)).chain(of_plugins).collect()
+        let names = self.by_namespace.remove(namespace).into_iter().flat_map(|policies| policies.by_name.into_keys());
+        let forget = |(name, kind)| {
+            *self.counts.entry(kind).or_default() -= 1;
+            (kind, ObjectKey { namespace: namespace.clone(), name })
+        };
+        names.map(forget).collect()
     }
 
     pub(super) fn count(&self, kind: Kind) -> usize {
-        match kind {
-            Kind::NetworkPolicy => self.by_namespace.values().map(|policies| policies.by_name.len()).sum(),
-            _ => self.plugin_counts.get(&kind).copied().unwrap_or_default(),
-        }
+        self.counts.get(&kind).copied().unwrap_or_default()
     }
 
     pub(super) fn keys(&self, kind: Kind) -> Vec<ObjectKey> {
-        if kind == Kind::NetworkPolicy {
-            let policies = self.by_namespace.values().flat_map(|policies| policies.by_name.values());
-            return policies.map(|policy| policy.key.clone()).collect();
+        let mut keys = Vec::new();
+        for (namespace, policies) in &self.by_namespace {
+            let names = policies.by_name.keys().filter(|(_, known)| *known == kind);
+            keys.extend(names.map(|(name, _)| ObjectKey { namespace: namespace.clone(), name: name.clone() }));
         }
-        let policies = self.of_plugins.values().flatten().filter(|((known, _), _)| *known == kind);
-        policies.map(|(_, policy)| policy.key.clone()).collect()
+        keys
     }
 
-    /// Returns a copy of a policy of any kind.
+    /// Returns a copy of an object.
     pub(super) fn to_fact(&self, kind: Kind, key: &ObjectKey) -> Option<Fact> {
-        let to_fact = match kind {
-            Kind::AdminNetworkPolicy => Fact::AdminNetworkPolicy,
-            Kind::BaselineAdminNetworkPolicy => Fact::BaselineAdminNetworkPolicy,
-            Kind::ClusterNetworkPolicy => Fact::ClusterNetworkPolicy,
-            Kind::CiliumNetworkPolicy => Fact::CiliumNetworkPolicy,
-            Kind::CiliumClusterwideNetworkPolicy => Fact::CiliumClusterwideNetworkPolicy,
-            Kind::CalicoNetworkPolicy => Fact::CalicoNetworkPolicy,
-            Kind::CalicoGlobalNetworkPolicy => Fact::CalicoGlobalNetworkPolicy,
-            _ => return self.get(key).cloned().map(Fact::NetworkPolicy),
+        let parts = self.get(kind, key)?;
+        let of_plugin = PluginPolicy { key: key.clone(), parts: parts.to_vec() }.into_fact(kind);
+        of_plugin.or_else(|| parts.first().cloned().map(Fact::NetworkPolicy))
+    }
+}
+
+impl NamespacePolicies {
+    /// Returns the objects that may select a pod with these labels.
+    fn find_candidates(&self, labels: &mut dyn Iterator<Item = &(Name, Name)>) -> SmallVec<[&(Name, Kind); 8]> {
+        let mut names = SmallVec::new();
+        let mut add = |(key, value): &(Name, Name)| {
+            let following = self.by_label.range((key.clone(), value.clone(), (Name::default(), Kind::ALL[0]))..);
+            let equal = following.take_while(|(other_key, other_value, _)| other_key == key && other_value == value);
+            names.extend(equal.map(|(_, _, name)| name));
         };
-        self.get_of_plugin(kind, key).cloned().map(to_fact)
+        labels.for_each(&mut add);
+        add(&Default::default());
+        names.sort_unstable();
+        names.dedup();
+        names
     }
 }
 
@@ -134,7 +137,8 @@ impl Index {
 
     /// Returns whether a network policy of any kind is known.
     pub fn has_network_policies(&self) -> bool {
-        !self.network_policies.by_namespace.is_empty() || !self.network_policies.of_plugins.is_empty()
+        !self.network_policies.by_namespace.is_empty()
+            || self.cilium().is_some_and(|cilium| cilium.default_deny.is_some())
     }
 
     /// Returns the kinds of network policies that may not be read.
@@ -152,38 +156,69 @@ impl Index {
         self.need_namespace(namespace);
     }
 
-    /// Returns the NetworkPolicies of a namespace, sorted by name.
+    /// Returns the policies of all kinds in a namespace, sorted by name.
     pub fn network_policies(&self, namespace: &Name) -> impl Iterator<Item = &NetworkPolicy> + use<'_> {
         self.need_namespace(namespace);
         let policies = self.network_policies.by_namespace.get(namespace).into_iter();
-        policies.flat_map(|policies| policies.by_name.values()).map(AsRef::as_ref)
+        policies.flat_map(|policies| policies.by_name.values()).flatten()
     }
 
-    /// Returns the NetworkPolicies that isolate a pod for this direction.
-    pub fn selecting_policies(&self, pod: &Pod, direction: PolicyDirection) -> SelectingPolicies<'_> {
-        self.need_namespace(&pod.key.namespace);
-        let Some(NamespacePolicies { by_name, by_label }) = self.network_policies.by_namespace.get(&pod.key.namespace)
-        else {
-            return SelectingPolicies::new();
+    /// Returns the change with the name of the existing object, if Calico has stored it with the prefix of its tier.
+    pub(crate) fn use_stored_name(&self, change: &Delta) -> Option<Delta> {
+        let find = |kind, key: &ObjectKey| {
+            let stored = ObjectKey { name: format!("default.{}", key.name).into(), ..key.clone() };
+            (!self.has_object(kind, key) && self.has_object(kind, &stored)).then_some(stored)
         };
-        let selects = |policy: &&NetworkPolicy| policy.rules(direction).is_some() && policy.pods.selects(&pod.labels);
-        if by_name.len() <= MAX_SCANNED {
-            return by_name.values().map(AsRef::as_ref).filter(selects).collect();
+        if let Delta::Remove(kind @ (Kind::CalicoNetworkPolicy | Kind::CalicoGlobalNetworkPolicy), key) = change {
+            return Some(Delta::Remove(*kind, find(*kind, key)?));
         }
-        let no_label = (Name::default(), Name::default());
-        let candidates = pod.labels.iter().chain([&no_label]).flat_map(|(key, value)| {
-            let following = by_label.range((key.clone(), value.clone(), Name::default())..);
-            following.take_while(move |(other_key, other_value, _)| other_key == key && other_value == value)
-        });
-        let candidates = candidates.filter_map(|(_, _, name)| by_name.get(name));
-        let mut found: SelectingPolicies<'_> = candidates.map(AsRef::as_ref).filter(selects).collect();
-        found.sort_unstable_by(|a, b| a.key.name.cmp(&b.key.name));
-        found
+        let fact @ (Fact::CalicoNetworkPolicy(policy) | Fact::CalicoGlobalNetworkPolicy(policy)) = change.fact()?
+        else {
+            return None;
+        };
+        let key = find(fact.kind(), &policy.key)?;
+        let parts = policy.parts.iter().map(|part| NetworkPolicy { key: key.clone(), ..part.clone() }).collect();
+        let fact = Box::new(PluginPolicy { key, parts }.into_fact(fact.kind())?);
+        Some(match change.left_out() {
+            Some(left_out) => Delta::UpsertPartly(fact, left_out.clone()),
+            None => Delta::Upsert(fact),
+        })
     }
 
-    /// Returns the policies of other kinds that apply in a namespace: the cluster-scoped ones, and then its own.
-    pub(crate) fn plugin_policies(&self, namespace: &Name) -> impl Iterator<Item = (Kind, &PluginPolicy)> + use<'_> {
-        let scopes = ["", &**namespace].map(|scope| self.network_policies.of_plugins.get(scope));
-        scopes.into_iter().flatten().flatten().map(|((kind, _), policy)| (*kind, policy))
+    /// Returns the known policies of all kinds and namespaces.
+    pub(crate) fn all_network_policies(&self) -> impl Iterator<Item = &NetworkPolicy> {
+        self.network_policies.by_namespace.values().flat_map(|policies| policies.by_name.values()).flatten()
+    }
+
+    /// Returns whether a policy may select a pod of this namespace.
+    pub fn has_policies_for(&self, namespace: &Name) -> bool {
+        self.network_policies(namespace).next().is_some()
+            || self.network_policies.by_namespace.contains_key("")
+            || self.cilium().is_some_and(|cilium| cilium.default_deny.is_some())
+    }
+
+    /// Returns the policies of all kinds that may apply to a pod for this direction.
+    pub fn selecting_policies(&self, pod: &Pod, direction: PolicyDirection) -> SelectingPolicies<'_> {
+        let home = &pod.key.namespace;
+        self.need_namespace(home);
+        let selects = |policy: &&NetworkPolicy| policy.rules(direction).is_some() && may_select(self, policy, pod);
+        let mut found = SelectingPolicies::new();
+        found.extend(self.cilium().and_then(|cilium| cilium.default_deny.as_ref()).filter(selects));
+        for scope in [home.as_str(), ""] {
+            let Some(policies) = self.network_policies.by_namespace.get(scope) else { continue };
+            let namespace = self.namespace(home);
+            if policies.by_name.len() <= MAX_SCANNED || scope.is_empty() && namespace.is_none() {
+                found.extend(policies.by_name.values().flatten().filter(selects));
+                continue;
+            }
+            let name = (arcstr::literal!(NAMESPACE_NAME_LABEL), home.clone());
+            let of_namespace = namespace.into_iter().flat_map(|own| own.labels.iter()).chain([&name]);
+            let mut labels = pod.labels.iter().chain(of_namespace.take_while(|_| scope.is_empty()));
+            for name in policies.find_candidates(&mut labels) {
+                found.extend(policies.by_name.get(name).into_iter().flatten().filter(selects));
+            }
+        }
+        sort_by_rank(self, &mut found);
+        found
     }
 }

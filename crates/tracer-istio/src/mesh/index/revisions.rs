@@ -208,6 +208,11 @@ impl Index {
         if self.is_namespace_known(&other.namespace) { AgentState::Absent } else { AgentState::Unknown }
     }
 
+    /// Returns whether a pod of istio-cni is known.
+    pub(crate) fn has_istio_cni(&self) -> bool {
+        self.revisions.agents.values().flatten().any(|own| self.is_agent(NodeAgent::Cni, own))
+    }
+
     fn find_named_revision(&self, pod: &Pod) -> Option<&Revision> {
         if let Some(injected) = pod.revision() {
             return self.revisions.find_injected(injected);

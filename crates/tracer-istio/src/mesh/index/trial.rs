@@ -187,6 +187,7 @@ impl Index {
             }
             Kind::ProxyConfig => self.proxy_configs.get(key).map(|config| Fact::ProxyConfig(clone_object(config))),
             Kind::NetworkPolicy | crate::plugin_policy!(Kind) => self.network_policies.to_fact(kind, key),
+            crate::plugin_config!(Kind) => self.plugins.to_fact(kind, key),
             crate::gateway_kind!(Kind) => self.gateways.to_fact(kind, key),
             Kind::RevisionTag => self.revisions.webhooks.get(&key.name).cloned().map(Fact::RevisionTag),
             Kind::HTTPRoute => self.gateway_route(kind, key).map(Fact::HTTPRoute),
@@ -298,6 +299,7 @@ fn is_configuration(kind: Kind) -> bool {
         | Kind::Secret
         | Kind::NetworkPolicy
         | crate::plugin_policy!(Kind)
+        | crate::plugin_config!(Kind)
         | Kind::RevisionTag => false,
     }
 }

@@ -2,7 +2,7 @@
 //! them breaks the pod's calls later, or before the first SYN.
 
 use super::{WireConnection, WireEnd};
-use crate::mesh::facts::{Enrolment, Kind, NetworkPeer, ObjectKey, Pod, PolicyDirection, Transport};
+use crate::mesh::facts::{Enrolment, Kind, NetworkPeer, ObjectKey, PeerCondition, Pod, PolicyDirection, Transport};
 use crate::mesh::index::Index;
 use crate::net::Name;
 use std::collections::BTreeSet;
@@ -125,10 +125,10 @@ fn may_reach_dns_cache(index: &Index, pod: &Arc<Pod>) -> Option<bool> {
     let policies = index.selecting_policies(pod, PolicyDirection::Egress);
     let rules = policies.iter().flat_map(|policy| policy.egress.iter().flatten());
     let link_local = rules.flat_map(|rule| &rule.peers).filter_map(|peer| match peer {
-        NetworkPeer::Block { cidr, .. } => {
+        NetworkPeer::Block { cidr, .. } | NetworkPeer::Matching(PeerCondition::Range(cidr)) => {
             Some(cidr.addr()).filter(|ip| matches!(ip, IpAddr::V4(ip) if ip.is_link_local()))
         }
-        NetworkPeer::Pods { .. } => None,
+        NetworkPeer::Pods { .. } | NetworkPeer::Matching(_) => None,
     });
     let service = index.service(&ObjectKey { namespace: "kube-system".into(), name: "kube-dns".into() });
     let of_service = service.into_iter().flat_map(|service| &service.addresses).map(ipnet::IpNet::addr);
@@ -163,7 +163,7 @@ pub fn find_cut_lifelines(index: &Index, pod: &Arc<Pod>) -> Vec<CutLifeline> {
     let find = |lifeline| {
         // Without egress policies, only the policies of istiod's namespace are worth a search for the servers.
         let istiod_namespace = &index.revision_of(pod).istiod.key.namespace;
-        let is_guarded = || lifeline == Lifeline::Istiod && index.network_policies(istiod_namespace).next().is_some();
+        let is_guarded = || lifeline == Lifeline::Istiod && index.has_policies_for(istiod_namespace);
         if !is_isolated && !is_guarded() {
             return None;
         }

@@ -1,0 +1,183 @@
+//! Takes a connection through the tiers of one pod's policies (`docs/network-policy.md#order`).
+//!
+//! A rule that may match is followed both ways. The decision is certain if all ways agree.
+
+use super::inspection::WireInspection;
+use super::matching::{RuleMatch, SideView, match_subject};
+use super::{PolicyDoubt, PolicyRule, SideCheck, SideDecision, WireConnection, WireEnd};
+use crate::mesh::facts::{
+    Enforcement, Kind, NetworkPolicy, ObjectKey, Pod, PolicyDirection, PolicyOrder, PolicyTier, RuleAction,
+};
+use crate::mesh::index::Index;
+use std::sync::Arc;
+
+/// The ends that a connection may have.
+#[derive(Default)]
+struct PolicyEnds<'a> {
+    admission: Option<SideDecision<'a>>,
+    /// The first tier that may deny it, and its rule unless the tier's default does.
+    denial: Option<(&'a PolicyTier, Option<PolicyRule<'a>>)>,
+    doubt: Option<PolicyDoubt>,
+    /// Whether it may leave the current tier by a rule.
+    may_pass: bool,
+}
+
+/// Returns the order of a tier, and whether it passes on what its rules leave open. The numbers are Calico's.
+fn find_tier(index: &Index, tier: &PolicyTier) -> Option<(PolicyOrder, bool)> {
+    match tier {
+        PolicyTier::Admin => Some((PolicyOrder::new(1e3), true)),
+        PolicyTier::Default => Some((PolicyOrder::new(1e6), false)),
+        PolicyTier::Baseline => Some((PolicyOrder::new(1e7), true)),
+        PolicyTier::Named(name) => match index.calico_tier(&ObjectKey { namespace: "".into(), name: name.clone() })? {
+            Enforcement::Tier { order, passes } => Some((*order, *passes)),
+            _ => None,
+        },
+    }
+}
+
+/// Sorts policies into the order in which they decide. An unknown tier comes first, because it may.
+pub(crate) fn sort_by_rank(index: &Index, policies: &mut [&NetworkPolicy]) {
+    policies.sort_unstable_by(|one, other| {
+        let ranks = [one, other].map(|NetworkPolicy { terms, .. }| {
+            (find_tier(index, &terms.tier).map(|(order, _)| order), &terms.tier, terms.order)
+        });
+        // Calico compares `NAME/NAMESPACE/KIND` as one text.
+        let [first, second] = [one, other].map(|NetworkPolicy { key, terms, .. }| {
+            [&key.name, "/", &key.namespace, "/", terms.kind.name()].into_iter().flat_map(str::bytes)
+        });
+        ranks[0].cmp(&ranks[1]).then_with(|| first.cmp(second)).then(one.terms.spec.cmp(&other.terms.spec))
+    });
+}
+
+pub(super) fn check_side<'a>(
+    index: &'a Index,
+    connection: &WireConnection,
+    direction: PolicyDirection,
+) -> Option<SideCheck<'a>> {
+    let pod = connection.subject_and_peer(direction).0.pod()?;
+    let (policies, decision) = (index.selecting_policies(pod, direction), SideDecision::NotIsolated);
+    let mut side =
+        SideCheck { direction, pod: Arc::clone(pod), policies, decision, denying_rule: None, inspection: None };
+    if side.policies.is_empty() {
+        return Some(side);
+    }
+    let is_ingress = direction == PolicyDirection::Ingress;
+    let probe = connection.find_probe_address().filter(|_| is_ingress).map(WireEnd::Outside);
+    let view = SideView::new(index, connection, direction, probe.as_ref(), &side.policies);
+    let mut ends = PolicyEnds::default();
+    if side
+        .policies
+        .chunk_by(|one, other| one.terms.tier == other.terms.tier)
+        .all(|tier| ends.pass_tier(&view, pod, tier))
+    {
+        ends.admission.get_or_insert(SideDecision::NotIsolated);
+    }
+    let is_own_node = is_ingress
+        && !connection.by_node_port
+        && view.peer.node().is_some_and(|node| *node == pod.node && !node.is_empty())
+        && index.cilium().is_none_or(|cilium| !cilium.guards_own_node);
+    let PolicyEnds { admission, denial, doubt, .. } = ends;
+    if let Some(admission) = admission.as_ref().filter(|_| !is_own_node) {
+        side.inspection = WireInspection::find(&view, &side, admission);
+    }
+    let Some((tier, rule)) = denial else { return Some(SideCheck { decision: admission?, ..side }) };
+    if is_own_node && rule.is_none_or(|own| !own.policy.terms.is_of_cilium()) {
+        return Some(SideCheck { decision: SideDecision::FromOwnNode, ..side });
+    }
+    let doubt = doubt.filter(|_| admission.is_some());
+    let doubt = match probe {
+        Some(WireEnd::Outside(ip)) => doubt.or(Some(PolicyDoubt::ProbeAddress(ip))),
+        _ if rule.is_some() => doubt,
+        _ => {
+            let of_subject = pod.host_network.then(|| PolicyDoubt::HostNetwork(pod.key.clone()));
+            of_subject.or(view.find_host_doubt()).or(doubt).or(connection.by_node_port.then_some(PolicyDoubt::NodePort))
+        }
+    };
+    side.policies.retain(|policy| rule.map_or(policy.terms.tier == *tier, |own| std::ptr::eq(own.policy, *policy)));
+    Some(SideCheck { decision: doubt.map_or(SideDecision::Denied, SideDecision::Doubtful), denying_rule: rule, ..side })
+}
+
+impl<'a> PolicyEnds<'a> {
+    /// Adds the ends within one tier. Returns whether the connection may reach the next one.
+    fn pass_tier(&mut self, view: &SideView<'_>, pod: &Pod, policies: &[&'a NetworkPolicy]) -> bool {
+        let tier = &policies[0].terms.tier;
+        let passes = match (find_tier(view.index, tier), tier) {
+            (None, PolicyTier::Named(name)) => {
+                self.add_unknown(Some(tier), PolicyDoubt::UnknownTier(name.clone()));
+                return true;
+            }
+            (found, _) => found.is_some_and(|(_, passes)| passes),
+        };
+        self.may_pass = false;
+        for policy in policies.iter().filter(|policy| policy.is_partial) {
+            let may_deny = policy.terms.kind != Kind::NetworkPolicy;
+            self.add_unknown(
+                may_deny.then_some(tier),
+                PolicyDoubt::PartialPolicy(policy.terms.kind, policy.key.clone()),
+            );
+        }
+        // Each denial of Cilium precedes all rules that admit.
+        let mut of_cilium = policies.iter().filter(|policy| policy.terms.is_of_cilium());
+        if of_cilium.any(|policy| self.apply_rules(view, pod, policy, Some(RuleAction::Deny))) {
+            return false;
+        }
+        // Kubernetes leaves the order within one priority to the plugin.
+        let has_ties = matches!(tier, PolicyTier::Admin | PolicyTier::Baseline);
+        for tied in policies.chunk_by(|one, other| has_ties && one.terms.order == other.terms.order) {
+            let deciding = tied.iter().filter(|policy| self.apply_rules(view, pod, policy, None)).count();
+            if deciding > 1 {
+                self.doubt.get_or_insert(PolicyDoubt::SamePriority);
+            }
+            if deciding > 0 {
+                return self.may_pass;
+            }
+        }
+        for policy in policies.iter().filter(|policy| !passes && policy.terms.is_isolating(view.direction)) {
+            // A policy that may select the pod does not deny by default what one of its own rules decides.
+            if !policy.is_partial
+                && PolicyRule::list(policy, view.direction).any(|own| view.match_rule(own) == RuleMatch::Yes)
+            {
+                continue;
+            }
+            self.denial.get_or_insert((tier, None));
+            let RuleMatch::Maybe(doubt) = match_subject(view.index, policy, pod) else { return self.may_pass };
+            self.doubt.get_or_insert(doubt);
+        }
+        true
+    }
+
+    /// Adds the ends by the rules of a policy, or by those with one action. Returns whether a rule surely decides.
+    fn apply_rules(
+        &mut self,
+        view: &SideView<'_>,
+        pod: &Pod,
+        policy: &'a NetworkPolicy,
+        only: Option<RuleAction>,
+    ) -> bool {
+        let is_wanted =
+            |own: &PolicyRule<'_>| !policy.is_partial && only.is_none_or(|only| only == own.rule.terms.action);
+        for found in PolicyRule::list(policy, view.direction).filter(is_wanted) {
+            let matched = view.match_rule(found);
+            let is_last = matched == RuleMatch::Yes;
+            match found.rule.terms.action {
+                _ if matched == RuleMatch::No => continue,
+                RuleAction::Allow => self.admission = Some(SideDecision::Admitted(found)),
+                RuleAction::Deny => _ = self.denial.get_or_insert((&policy.terms.tier, Some(found))),
+                RuleAction::Pass => self.may_pass = true,
+            }
+            let RuleMatch::Maybe(doubt) = matched.and(|| match_subject(view.index, policy, pod)) else { return true };
+            self.doubt.get_or_insert(doubt);
+            if is_last {
+                break;
+            }
+        }
+        false
+    }
+
+    /// Notes rules that are unknown. They may admit the connection, and with `denying` also deny it.
+    fn add_unknown(&mut self, denying: Option<&'a PolicyTier>, doubt: PolicyDoubt) {
+        self.admission.get_or_insert(SideDecision::NotIsolated);
+        self.denial = self.denial.or(denying.map(|tier| (tier, None)));
+        self.doubt.get_or_insert(doubt);
+    }
+}

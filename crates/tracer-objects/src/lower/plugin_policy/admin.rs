@@ -1,0 +1,101 @@
+//! Lowers the kinds of `policy.networking.k8s.io`: v1alpha1's two admin policies, and v1alpha2's ClusterNetworkPolicy.
+
+use super::spec_value::SpecValue;
+use super::{TRANSPORTS, any_node, doubt_within, select_pods, set_subject};
+use tracer_istio::mesh::facts::{
+    Kind, LabelOwner, NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, PeerClass, PeerCondition, PolicyOrder,
+    PolicyTier, PortSelection, RuleAction, RuleTerms, Transport,
+};
+
+const ACTIONS: [(&str, RuleAction); 4] = [
+    ("Accept", RuleAction::Allow),
+    ("Allow", RuleAction::Allow),
+    ("Deny", RuleAction::Deny),
+    ("Pass", RuleAction::Pass),
+];
+const PROTOCOLS: [(&str, Transport); 4] =
+    [("", Transport::Tcp), ("TCP", Transport::Tcp), ("UDP", Transport::Udp), ("SCTP", Transport::Sctp)];
+
+pub(super) fn lower_spec(spec: &SpecValue<'_>, policy: &mut NetworkPolicy) {
+    let [tier, priority, subject, ingress, egress] = spec.fields(["tier", "priority", "subject", "ingress", "egress"]);
+    let terms = &mut policy.terms;
+    let is_baseline = terms.kind == Kind::BaselineAdminNetworkPolicy
+        || terms.kind == Kind::ClusterNetworkPolicy
+            && tier.choose(&[("Admin", false), ("Baseline", true)]) == Some(true);
+    terms.tier = if is_baseline { PolicyTier::Baseline } else { PolicyTier::Admin };
+    terms.isolates = [false; 2];
+    if terms.kind != Kind::BaselineAdminNetworkPolicy {
+        terms.order = PolicyOrder::new(priority.require(priority.number(), "is missing").unwrap_or_default());
+    }
+    let [namespaces, pods] = subject.fields(["namespaces", "pods"]);
+    set_subject(policy, subject.require(read_pods(&namespaces, &pods), "selects nothing").unwrap_or_default());
+    policy.ingress = Some(ingress.items().map(|rule| lower_rule(&rule, "from")).collect());
+    policy.egress = egress.has_items().then(|| egress.items().map(|rule| lower_rule(&rule, "to")).collect());
+}
+
+fn read_pods(namespaces: &SpecValue<'_>, pods: &SpecValue<'_>) -> Option<Vec<PeerCondition>> {
+    let [homes, members] = pods.fields(["namespaceSelector", "podSelector"]);
+    let mut conditions = Vec::new();
+    for (owner, selector) in
+        [(LabelOwner::Namespace, namespaces), (LabelOwner::Namespace, &homes), (LabelOwner::Pod, &members)]
+    {
+        conditions.extend(selector.selector().into_iter().map(|label| PeerCondition::Label(owner, label)));
+    }
+    (namespaces.is_set() != pods.is_set()).then_some(conditions)
+}
+
+fn lower_rule(rule: &SpecValue<'_>, side: &str) -> NetworkRule {
+    let [_, action, peers, ports, protocols] = rule.fields(["name", "action", side, "ports", "protocols"]);
+    let terms = RuleTerms { action: action.choose(&ACTIONS).unwrap_or_default(), ..RuleTerms::default() };
+    let mut lowered = NetworkRule { terms, ..NetworkRule::default() };
+    peers.require(peers.items().next(), "has no peer");
+    for peer in peers.items() {
+        add_peers(&peer, &mut lowered.peers);
+    }
+    for port in ports.items().chain(protocols.items()) {
+        add_ports(&port, &mut lowered.ports);
+    }
+    lowered
+}
+
+fn add_peers(peer: &SpecValue<'_>, peers: &mut Vec<NetworkPeer>) {
+    let [namespaces, pods, nodes, networks, names] =
+        peer.fields(["namespaces", "pods", "nodes", "networks", "domainNames"]);
+    let earlier = peers.len();
+    peers.extend(read_pods(&namespaces, &pods).map(|conditions| select_pods(conditions, None)));
+    let mut add = |condition| peers.push(NetworkPeer::Matching(condition));
+    networks.items().filter_map(|range| range.range()).map(PeerCondition::Range).for_each(&mut add);
+    if nodes.is_set() {
+        add(if nodes.selector().is_empty() { any_node() } else { doubt_within(any_node(), "the labels of nodes") });
+    }
+    if names.has_items() {
+        add(doubt_within(PeerCondition::Is(PeerClass::World), "the addresses behind domainNames"));
+    }
+    peer.require(peers.get(earlier), "selects nothing");
+}
+
+fn add_ports(item: &SpecValue<'_>, all: &mut Vec<NetworkPort>) {
+    let [single, range, name, new_name, tcp, udp, sctp] =
+        item.fields(["portNumber", "portRange", "namedPort", "destinationNamedPort", "tcp", "udp", "sctp"]);
+    let earlier = all.len();
+    let mut add = |transport: Option<_>, ports| {
+        all.extend(transport.zip(ports).map(|(transport, ports)| NetworkPort { transport, ports }))
+    };
+    if single.is_set() {
+        let [protocol, port] = single.fields(["protocol", "port"]);
+        add(protocol.choose(&PROTOCOLS), port.ports_to(&port));
+    }
+    if range.is_set() {
+        let [protocol, first, last] = range.fields(["protocol", "start", "end"]);
+        add(protocol.choose(&PROTOCOLS), first.ports_to(&last));
+    }
+    let named = [name, new_name].iter().find(|name| name.is_set()).and_then(SpecValue::named_port);
+    for (transport, protocol) in TRANSPORTS.into_iter().zip([tcp, udp, sctp]) {
+        let [port] = protocol.fields(["destinationPort"]);
+        let [number, range] = port.fields(["number", "range"]);
+        let [first, last] = if range.is_set() { range.fields(["start", "end"]) } else { [number; 2] };
+        let ports = if port.is_set() { first.ports_to(&last) } else { protocol.is_set().then_some(PortSelection::All) };
+        add(Some(transport), ports.or_else(|| named.clone()));
+    }
+    item.require(all.get(earlier), "has no port");
+}

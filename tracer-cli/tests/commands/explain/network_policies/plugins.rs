@@ -1,0 +1,237 @@
+//! The policies of Cilium, of Calico and of `policy.networking.k8s.io`. The expected values are model-labelled.
+
+use super::{DB, DENIED, DENY_INGRESS, apply_fix, ask, object, pod, policy, shop};
+use Expected::{Admits, Denies, Open};
+
+const WEB: &str = "shop/web";
+const JOB: &str = "infra/job";
+const WORLD: &str = "93.184.216.34:443";
+
+/// A decision, with a text that the answer must have.
+#[derive(Clone, Copy, Debug)]
+enum Expected {
+    Admits,
+    Denies(&'static str),
+    Open(&'static str),
+}
+
+#[track_caller]
+fn check(objects: &str, from: &str, to: &str, expected: Expected) {
+    let base = [
+        object("v1", "Namespace", "infra, labels: {team: ops}", ""),
+        pod(
+            "shop/audit",
+            "10.0.1.4",
+            "app: audit, pod-template-hash: a",
+            "",
+            "nodeName: n1, serviceAccountName: auditor",
+        ),
+        object("v1", "Service", "shop/db", "spec: {clusterIP: 10.96.0.2, selector: {app: db}, ports: [{port: 5432}]}"),
+    ];
+    let answer = ask(&shop(&[base.concat(), objects.to_owned()]), from, to);
+    let (may_deny, text) = (answer["candidates"].to_string().contains(DENIED), answer.to_string());
+    let is_right = match expected {
+        Admits => answer["class"] != "rejected" && !may_deny && !text.contains("\"network-policy\""),
+        Denies(named) => answer["reason"] == DENIED && text.contains(named),
+        Open(named) => may_deny && text.contains(named),
+    };
+    assert!(is_right, "{from} to {to} is not {expected:?}:\n{objects}\n{answer}");
+}
+
+fn cilium(rules: &str) -> String {
+    object("cilium.io/v2", "CiliumNetworkPolicy", "shop/c", &format!("spec: {{endpointSelector: {{}}, {rules}}}"))
+}
+
+fn config(data: &str) -> String {
+    object("v1", "ConfigMap", "kube-system/cilium-config", &format!("data: {{{data}}}"))
+}
+
+fn calico(name: &str, spec: &str) -> String {
+    let kind = if name.contains('/') { "NetworkPolicy" } else { "GlobalNetworkPolicy" };
+    object("projectcalico.org/v3", kind, name, &format!("spec: {{{spec}}}"))
+}
+
+fn admin(kind: &str, name: &str, rank: &str, rule: &str) -> String {
+    let spec =
+        format!("spec: {{subject: {{namespaces: {{}}}}, ingress: [{{from: [{{namespaces: {{}}}}], {rule}}}], {rank}}}");
+    object("policy.networking.k8s.io/v1alpha1", kind, name, &spec)
+}
+
+#[test]
+fn a_rule_of_cilium_admits_one_client_and_not_another() {
+    for (rule, admitted, denied) in [
+        ("fromEndpoints: [{}]", WEB, JOB),
+        ("fromEndpoints: [{matchLabels: {'k8s:track': canary}}]", "shop/canary", WEB),
+        ("fromEndpoints: [{matchLabels: {io.kubernetes.pod.namespace: infra}}]", JOB, "infra/agent"),
+        ("fromEndpoints: [{matchLabels: {io.cilium.k8s.namespace.labels.team: ops}}]", JOB, WEB),
+        ("fromEndpoints: [{matchLabels: {io.cilium.k8s.policy.serviceaccount: auditor}}]", "shop/audit", WEB),
+        ("fromEntities: [remote-node]", "infra/agent", JOB),
+        ("fromEntities: [world]", "93.184.216.34", "192.168.0.2"),
+        ("fromCIDR: [0.0.0.0/0]", "93.184.216.34", WEB),
+        ("fromCIDRSet: [{cidr: 93.0.0.0/8, except: [93.1.0.0/16]}]", "93.2.0.1", "93.1.0.1"),
+        ("fromEndpoints: [], toPorts: [{ports: [{port: '5432'}]}]", "192.168.0.1", WEB),
+        ("", "192.168.0.1", WEB),
+    ] {
+        let policy = cilium(&format!("ingress: [{{{rule}}}]"));
+        check(&policy, admitted, DB, Admits);
+        check(&policy, denied, DB, Denies("CiliumNetworkPolicy shop/c"));
+    }
+}
+
+#[test]
+fn a_denial_of_cilium_precedes_every_admission() {
+    let deny = "ingressDeny: [{toPorts: [{ports: [{port: '5000', endPort: 5432}]}]}]";
+    let both = policy("shop/a", "ingress: [{}]") + &cilium(deny);
+    check(&both, WEB, DB, Denies("ingressDeny[0] of CiliumNetworkPolicy shop/c"));
+    check(&both, WEB, "10.0.1.2:5433", Admits);
+    check(&cilium(deny), WEB, "10.0.1.2:5433", Denies("no ingress rule"));
+    check(&cilium(&format!("{deny}, enableDefaultDeny: {{ingress: false}}")), WEB, "10.0.1.2:5433", Admits);
+}
+
+#[test]
+fn a_rule_on_names_is_a_gap_only_for_its_calls() {
+    let policy = cilium(
+        "egress: [{toFQDNs: [{matchName: example.com}], toPorts: [{ports: [{port: '443'}]}]}, \
+         {toServices: [{k8sService: {serviceName: db, namespace: shop}}]}]",
+    );
+    check(&policy, WEB, WORLD, Open("toFQDNs"));
+    check(&policy, WEB, "93.184.216.34:80", Denies("shop/c"));
+    check(&policy, WEB, "10.0.2.1:443", Denies("shop/c"));
+    check(&policy, WEB, DB, Admits);
+}
+
+#[test]
+fn the_settings_of_cilium_change_what_policies_decide() {
+    let (closed, by_range) =
+        (cilium("ingress: [{}]"), policy("shop/p", "ingress: [{from: [{ipBlock: {cidr: 10.0.0.0/8}}]}]"));
+    let by_label = |label| cilium(&format!("ingress: [{{fromEndpoints: [{{matchLabels: {{{label}}}}}]}}]"));
+    let of_cluster = admin("ClusterNetworkPolicy", "a", "tier: Admin, priority: 1", "action: Deny");
+    for (data, policy, expected) in [
+        ("enable-policy: default", "", Admits),
+        ("enable-policy: always", "", Denies("enable-policy: always")),
+        ("enable-policy: never", &closed, Admits),
+        ("policy-audit-mode: 'true'", &closed, Admits),
+        ("", &by_range, Denies("shop/p")),
+        ("policy-cidr-match-mode: pods", &by_range, Admits),
+        ("", &by_label("pod-template-hash: a"), Open("pod-template-hash")),
+        ("labels: 'k8s:team'", &by_label("app: audit"), Open("label app")),
+        ("labels: '!job-name'", &by_label("app: audit"), Admits),
+        ("", &of_cluster, Open("enforces no ClusterNetworkPolicy")),
+        ("enable-k8s-cluster-network-policy: 'true'", &of_cluster, Denies("ClusterNetworkPolicy a")),
+    ] {
+        check(&(config(data) + policy), "shop/audit", DB, expected);
+    }
+    check(&config("enable-policy: always").replace("kube-system", "shop"), WEB, DB, Admits);
+}
+
+#[test]
+fn a_rule_of_calico_admits_one_client_and_not_another() {
+    for (source, admitted, denied) in [
+        ("selector: all()", WEB, JOB),
+        ("selector: \"app == 'web' && !has(track)\"", WEB, "shop/canary"),
+        ("selector: \"app == 'audit' || app == 'web' && track in {'canary', 'beta'}\"", "shop/audit", WEB),
+        ("selector: \"(app == 'audit' || app == 'web')\\t&& has(track)\"", "shop/canary", "shop/audit"),
+        ("selector: \"app starts with 'au' && track != 'a'\"", "shop/audit", WEB),
+        ("notSelector: has(track)", WEB, JOB),
+        ("namespaceSelector: \"projectcalico.org/name not in {'shop'}\"", JOB, WEB),
+        ("namespaceSelector: \"team ends with 'ps'\"", JOB, WEB),
+        ("serviceAccounts: {names: [auditor]}", "shop/audit", WEB),
+        ("nets: [10.0.0.0/8], notNets: [10.0.2.0/24]", WEB, JOB),
+    ] {
+        let policy = calico("shop/c", &format!("ingress: [{{action: Log}}, {{action: Allow, source: {{{source}}}}}]"));
+        check(&policy, admitted, DB, Admits);
+        check(&policy, denied, DB, Denies("ingress[1] of shop/c"));
+    }
+    for (rule, expected) in [
+        ("protocol: 6, destination: {ports: ['5000:6000']}", Admits),
+        ("protocol: TCP, destination: {notPorts: [5432]}", Denies("shop/c")),
+        ("protocol: ICMP", Denies("shop/c")),
+        ("notProtocol: UDP, ipVersion: 4", Admits),
+        ("ipVersion: 6", Denies("shop/c")),
+        ("destination: {selector: \"app == 'db'\"}", Admits),
+        ("destination: {selector: \"app == 'web'\"}", Denies("shop/c")),
+        ("source: {serviceAccounts: {selector: has(role)}}", Open("ServiceAccounts")),
+    ] {
+        check(&calico("shop/c", &format!("ingress: [{{action: Allow, {rule}}}]")), WEB, DB, expected);
+    }
+    check(
+        &calico("g", "egress: [{action: Allow, destination: {selector: has(partner)}}]"),
+        WEB,
+        WORLD,
+        Open("NetworkSets"),
+    );
+}
+
+#[test]
+fn tiers_and_policies_decide_in_their_order() {
+    let (open, closed) = (policy("shop/open", "ingress: [{}]"), policy("shop/closed", DENY_INGRESS));
+    let rule = |name, rank, action| calico(name, &format!("ingress: [{{action: {action}}}], {rank}"));
+    let tier = |spec| object("projectcalico.org/v3", "Tier", "t", &format!("spec: {{{spec}}}"));
+    let first = |name, priority: u8, action| {
+        admin("AdminNetworkPolicy", name, &format!("priority: {priority}"), &format!("action: {action}"))
+    };
+    let last = admin("BaselineAdminNetworkPolicy", "default", "", "action: Deny");
+    let on_port = |port: u16| {
+        let rule = format!("action: Deny, protocols: [{{tcp: {{destinationPort: {{number: {port}}}}}}}]");
+        admin("ClusterNetworkPolicy", "a", "tier: Baseline, priority: 1", &rule)
+    };
+    for (objects, expected) in [
+        (rule("g", "order: 999.5", "Deny") + &open, Denies("ingress[0] of CalicoGlobalNetworkPolicy g")),
+        (rule("g", "", "Deny") + &open, Admits),
+        (rule("a", "", "Allow") + &rule("b", "", "Deny"), Admits),
+        (rule("g", "order: 1", "Pass") + &closed, Admits),
+        (rule("t.g", "tier: t", "Allow") + &closed, Open("Tier t")),
+        (rule("t.g", "tier: t", "Allow") + &closed + &tier("order: 1"), Admits),
+        (rule("t.g", "tier: t", "Allow") + &closed + &tier(""), Denies("shop/closed")),
+        (rule("t.g", "tier: t", "Log") + &open + &tier("order: 1"), Denies("t.g")),
+        (rule("t.g", "tier: t", "Log") + &tier("order: 1, defaultAction: Pass"), Admits),
+        (first("a", 2, "Deny") + &open, Denies("AdminNetworkPolicy a")),
+        (first("a", 2, "Deny, ports: [{portRange: {start: 1, end: 5431}}]"), Admits),
+        (first("a", 2, "Deny") + &first("b", 1, "Allow") + &closed, Admits),
+        (first("a", 2, "Deny") + &first("b", 2, "Allow"), Open("priority")),
+        (first("a", 2, "Deny") + &first("b", 1, "Pass"), Admits),
+        (first("a", 1, "Pass") + &last, Denies("BaselineAdminNetworkPolicy")),
+        (last.clone() + &open, Admits),
+        (on_port(5432), Denies("ClusterNetworkPolicy a")),
+        (on_port(5433), Admits),
+    ] {
+        check(&objects, WEB, DB, expected);
+    }
+}
+
+#[test]
+fn an_unreadable_policy_is_a_gap_for_its_pods() {
+    for (policy, field) in [
+        (cilium("ingress: [{fromMoons: [a]}]"), "spec.ingress[0].fromMoons"),
+        (cilium("ingress: 5"), "spec.ingress is not a list"),
+        (cilium("ingress: [{fromEndpoints: [{}], fromEntities: [all]}]"), "separate rules"),
+        (calico("shop/c", "selector: app = web"), "spec.selector"),
+        (calico("shop/c", &format!("selector: '{}'", "(".repeat(4000))), "spec.selector"),
+    ] {
+        check(&policy, WEB, DB, Open(field));
+        check(&policy, JOB, WORLD, Admits);
+    }
+}
+
+#[test]
+fn finds_a_policy_of_the_cluster_among_many() {
+    let of_team = |team: &str| calico(team, &format!("namespaceSelector: team == '{team}'"));
+    let others: String = (0..40).map(|number| of_team(&format!("t{number}"))).collect();
+    check(&others, WEB, "10.0.2.1:80", Admits);
+    check(&(others + &of_team("ops")), WEB, "10.0.2.1:80", Denies("Policy ops"));
+}
+
+#[test]
+fn a_patch_adds_a_missing_rule_and_overrides_no_denial() {
+    for policy in [cilium("ingress: [{}]"), calico("g", "namespaceSelector: projectcalico.org/name == 'shop'")] {
+        let cluster = shop(&[policy]);
+        let fixed = apply_fix(&cluster, &ask(&cluster, WEB, DB));
+        assert_eq!([WEB, JOB].map(|from| ask(&fixed, from, DB)["reason"] == DENIED), [false, true]);
+    }
+    for policy in
+        [calico("g", "ingress: [{action: Deny}]"), admin("BaselineAdminNetworkPolicy", "default", "", "action: Deny")]
+    {
+        let answer = ask(&shop(&[policy]), WEB, DB);
+        assert!(answer["patch"].is_null() && answer["remedy"].to_string().contains("narrow ingress[0]"), "{answer}");
+    }
+}
