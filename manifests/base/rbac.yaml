@@ -15,7 +15,7 @@ rules:
 - {apiGroups: ["admissionregistration.k8s.io"], resources: [mutatingwebhookconfigurations], verbs: [list, watch]}
 - {apiGroups: ["apps"], resources: [deployments], verbs: [list, watch]}
 - {apiGroups: ["cilium.io"], resources: [ciliumnetworkpolicies, ciliumclusterwidenetworkpolicies], verbs: [list, watch]}
-- {apiGroups: ["crd.projectcalico.org"], resources: [networkpolicies, globalnetworkpolicies], verbs: [list, watch]}
+- {apiGroups: ["crd.projectcalico.org"], resources: [networkpolicies, globalnetworkpolicies, tiers], verbs: [list, watch]}
 - {apiGroups: ["discovery.k8s.io"], resources: [endpointslices], verbs: [list, watch]}
 - {apiGroups: ["extensions.istio.io"], resources: [wasmplugins, trafficextensions], verbs: [list, watch]}
 - {apiGroups: ["gateway.networking.k8s.io"], resources: [httproutes, grpcroutes, tcproutes, tlsroutes, gateways, listenersets, gatewayclasses, referencegrants, backendtlspolicies], verbs: [list, watch]}
@@ -24,6 +24,8 @@ rules:
 - {apiGroups: ["policy.networking.k8s.io"], resources: [adminnetworkpolicies, baselineadminnetworkpolicies, clusternetworkpolicies], verbs: [list, watch]}
 - {apiGroups: ["security.istio.io"], resources: [peerauthentications, requestauthentications, authorizationpolicies], verbs: [list, watch]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [istio], verbs: [list, watch]}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [cilium-config], verbs: [list, watch]}
+- {apiGroups: ["crd.projectcalico.org"], resources: [felixconfigurations], resourceNames: [default], verbs: [list, watch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

@@ -13,6 +13,7 @@
 //! 10. The module `access` compares policies for the clients that no call shows.
 
 mod access;
+mod blame;
 mod change;
 mod connection;
 mod istiod;
@@ -26,6 +27,7 @@ mod strict;
 mod tracked;
 
 pub use access::{AccessLoss, ServerComparison, find_access_losses, hide_policies};
+pub use blame::describe_network_cause;
 pub use change::{ChangedObject, InvalidChange, ObjectAction, is_unsimulated};
 pub use connection::{
     DistinctConnection, Peer, SentBytes, SentKind, UnresolvedPeer, WorkloadPods, restore_ended_pods, restore_replicas,

@@ -274,7 +274,9 @@ fn by_response_body(head: HttpResponse, candidate: &CandidateOutcome<'_>) -> boo
     // 502 is not in this list, because it means that the connection worked, but the application's answer was not HTTP.
     let is_connection_error = matches!(head.status, 503 | 504);
     let is_timeout = matches!(head.body, Some(ResponseBody::RequestTimeout | ResponseBody::StreamTimeout));
-    let by_app = head.body == Some(ResponseBody::Other) || is_timeout || head.empty_body == Some(true);
+    let by_app = matches!(head.body, Some(ResponseBody::Other | ResponseBody::PluginDenied))
+        || is_timeout
+        || head.empty_body == Some(true);
     match candidate.deviation {
         Deviation::AppNotListening => !is_connection_error || by_app || head.body == Some(ResponseBody::AccessDenied),
         Deviation::AuthorizationDenied => head.status != 403 || by_app,

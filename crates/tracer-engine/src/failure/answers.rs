@@ -15,12 +15,18 @@ use crate::writer::{Marks, Prescribed, Proxy, possible_writers};
 use std::time::Duration;
 use tracer_istio::limits::{self, Setting};
 use tracer_istio::mesh::facts::Enrolment;
+use tracer_istio::mesh::network_policy::WireInspection;
 use tracer_istio::proxy_headers::HiddenHeaders;
 use tracer_istio::verdict::{Cause, Class, Reason};
+use tracer_istio::walk::find_wire_connections;
 use tracer_istio::walk::outcome::{Component, Outcome};
 
 /// Explains a response. Returns `None` for an application's own 4xx.
 pub(super) fn explain(case: &Case<'_>, head: HttpResponse) -> Option<Finding> {
+    if head.body == Some(ResponseBody::PluginDenied) {
+        return by_http_rule(case, head)
+            .or_else(|| explain(case, HttpResponse { body: Some(ResponseBody::Other), ..head }));
+    }
     let Some(gateway) = &case.gateway else { return explain_at(case, head) };
     let proxies = find_proxies(case, head);
     if proxies.first().is_none_or(|nearest| nearest.component == Component::DestinationProxy) {
@@ -31,6 +37,26 @@ pub(super) fn explain(case: &Case<'_>, head: HttpResponse) -> Option<Finding> {
         // The proxy before the gateway has replaced the gateway's marks by its own.
         None => gateway::answers::explain(case, gateway, HttpResponse { upstream_service_time: None, ..head }),
     }
+}
+
+/// Explains the refusal of Cilium's proxy, if a policy puts that proxy on the call's way.
+fn by_http_rule(case: &Case<'_>, head: HttpResponse) -> Option<Finding> {
+    let is_same = |kind| matches!(kind, ClueKind::AppAnswered { status: 403, body } if body == head.body);
+    // Without a sidecar at the client, this header shows that Cilium's proxy has forwarded the answer.
+    let is_forwarded = head.upstream_service_time == Some(true) && !case.is_by_sidecar();
+    (head.status == 403 && !is_forwarded && case.find(LegKind::Local, is_same).is_none()).then_some(())?;
+    let index = case.known.index;
+    let rule = find_wire_connections(index, case.call.as_ref()?, case.seen.at).into_iter().find_map(|connection| {
+        connection
+            .check(index)
+            .with_payload(true)
+            .sides
+            .iter()
+            .find_map(|side| side.inspection.filter(WireInspection::parses_http))
+    })?;
+    let finding = Finding::new(Reason::NetworkPolicyDenied, Component::Network).cause(Some(Cause::PolicyHttpRule));
+    let finding = Finding { written_by: Some(Component::Network), is_decisive: true, ..finding };
+    Some(finding.say(format!("The request matches none of the HTTP rules in {}.", rule.by)))
 }
 
 /// Explains a response by the proxies in the case's outcomes.

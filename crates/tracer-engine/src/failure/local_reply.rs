@@ -46,6 +46,7 @@ impl Disguises {
         head.status >= 500
             || may_be_envoy && head.upstream_service_time == Some(false)
             || head.body.is_some_and(ResponseBody::is_phrase)
+            || is_at_client && head.body == Some(ResponseBody::PluginDenied)
             || is_at_client
                 && (self.may_be_relayed(head.status) || self.has_waypoint && may_be_envoy && head.status >= 400)
     }

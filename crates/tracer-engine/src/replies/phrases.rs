@@ -65,6 +65,8 @@ phrases! {
     DnsOverflow "DNS cache overflow" ["DNS cache overflow", "Dynamic forward proxy pending request overflow"]
     /// No body, with the status 403 and `connection: close`. An application can answer so too.
     EmptyThenClose "" []
+    /// The refusal of Cilium's proxy, which is no proxy of the mesh. An application can answer so too.
+    PluginDenied "" ["Access denied\r\n"]
     /// None of Envoy's own messages.
     Other "" []
 }

@@ -6,6 +6,7 @@ mod changes;
 mod cut_answers;
 mod first;
 mod grpc;
+mod http_rules;
 mod no_answer;
 mod older;
 mod purposes;

@@ -37,11 +37,13 @@ pub fn find_pod_conflicts<'i>(index: &'i Index, pod: &Pod) -> impl Iterator<Item
     })
 }
 
-/// Returns the results of [`find_pod_conflicts`] for all pods, by their namespace.
-pub fn find_all_conflicts(index: &Index) -> BTreeMap<(PluginConflict, Name), PluginSetting> {
+/// Returns the results of [`find_pod_conflicts`] for all known and `coming` pods, by their namespace.
+pub fn find_all_conflicts(index: &Index, coming: &[Pod]) -> BTreeMap<(PluginConflict, Name), PluginSetting> {
     let keys = if index.plugin_conflicts().next().is_some() { index.keys(Kind::Pod) } else { Vec::new() };
     let mut found = BTreeMap::new();
-    for pod in keys.iter().filter_map(|key| index.known_pod(key)).filter(|pod| !pod.gone) {
+    for pod in
+        keys.iter().filter_map(|key| index.known_pod(key)).map(AsRef::as_ref).chain(coming).filter(|pod| !pod.gone)
+    {
         for setting in find_pod_conflicts(index, pod) {
             found.insert((setting.conflict, pod.key.namespace.clone()), setting.clone());
         }

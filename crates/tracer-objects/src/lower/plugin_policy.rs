@@ -20,7 +20,7 @@ use tracer_istio::mesh::network_policy::NAMESPACE_NAME_LABEL;
 const TRANSPORTS: [Transport; 3] = [Transport::Tcp, Transport::Udp, Transport::Sctp];
 
 pub(super) fn lower_policy(kind: Kind, policy: &object::PluginPolicy, values: &mut ValueParser) -> Option<Fact> {
-    let object::PluginPolicy { api_version, metadata, spec, specs, has_rules } = policy;
+    let object::PluginPolicy { api_version, metadata, spec, specs, has_rules, status } = policy;
     let (key, faults) = (to_object_key(metadata), SpecFaults::new(std::mem::take(values)));
     let (spec, specs) = (SpecValue::new("spec", spec, &faults), SpecValue::new("specs", specs, &faults));
     if !has_rules {
@@ -41,6 +41,10 @@ pub(super) fn lower_policy(kind: Kind, policy: &object::PluginPolicy, values: &m
             _ => admin::lower_spec(&spec, &mut part),
         }
         parts.push(part);
+    }
+    // Cilium has refused the object, and has no earlier version to keep.
+    if faults.count() > 0 && !status.conditions.is_empty() {
+        parts.clear();
     }
     for part in parts.iter_mut().filter(|_| is_cut || faults.count() > 0) {
         (part.is_partial, part.ingress, part.egress) = (true, Some(Vec::new()), Some(Vec::new()));

@@ -4,7 +4,7 @@
 //! not their types, and the decoders of their structs would be a large part of the program.
 
 use super::kubernetes::api_structs;
-use super::{Metadata, Object, SkippedValue, TOO_LARGE};
+use super::{Metadata, Object, PodCondition, SkippedValue, TOO_LARGE};
 use crate::fields::digest;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -22,6 +22,11 @@ api_structs! {
         specs: Value,
         /// mesh-tracer adds this field. A tape or an inventory without it has only the policy's selectors.
         has_rules: bool,
+        status: PluginPolicyStatus,
+    }
+    PluginPolicyStatus {
+        /// Only `Valid: False` is kept, and only for an object's first version.
+        conditions: Vec<PodCondition>,
     }
     /// Cilium's ConfigMap, which has `data`, or an object of Calico, which has `spec`.
     PluginConfig {
@@ -116,6 +121,8 @@ impl Object {
     pub(super) fn reduce_plugin_policy(&mut self) {
         let tracer_istio::plugin_policy!(Self(policy)) = self else { return };
         policy.has_rules = true;
+        let is_first = policy.metadata.generation == 1;
+        policy.status.conditions.retain(|own| is_first && own.r#type == "Valid" && own.status == "False");
         if reduce(&mut policy.spec, 0).saturating_add(reduce(&mut policy.specs, 0)) > MAX_POLICY_SIZE {
             (policy.spec, policy.specs) = (Value::Null, Value::Null);
             policy.metadata.unread.push(SkippedValue { field: "spec".to_owned(), why: TOO_LARGE.to_owned() });

@@ -20,7 +20,7 @@ use std::io::{Read, Write};
 use tracer_api::{BatchError, CallImpact, ClusterFlags, Coverage, Gap, GuardStatus};
 use tracer_istio::assumed::hide_placeholders;
 use tracer_istio::gap::GapKind;
-use tracer_istio::impact::{Effect, OldRoute, TrackedCall};
+use tracer_istio::impact::{Effect, OldRoute, TrackedCall, describe_network_cause};
 use tracer_istio::mesh::facts::ObjectKey;
 use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::mesh::registry::ServiceRegistry;
@@ -137,7 +137,9 @@ pub fn impact_on_calls<R: Read>(
         let line = match (line, format) {
             (Ok(question), _) => {
                 let own = rest.split_off(..question.calls.len()).unwrap_or_default();
-                let Some((mut impact, is_problem)) = question.answer(own, &common, &guard) else { continue };
+                let Some((mut impact, is_problem)) = question.answer(changed.index(), own, &common, &guard) else {
+                    continue;
+                };
                 has_problems |= is_problem;
                 coverage.extend(impact.gaps.iter().cloned());
                 gaps_of_calls.extend(impact.gaps.iter().map(|gap| gap.says.clone()));
@@ -266,7 +268,13 @@ impl Question {
 
     /// Returns the worst effect on the question's calls, and whether it is a problem. `reviewed` has the effect on each
     /// of them, and `common` the gaps of all questions.
-    fn answer(&self, reviewed: &[ReviewedCall], common: &[Gap], guard: &ImpactGuard) -> Option<(CallImpact, bool)> {
+    fn answer(
+        &self,
+        index: &Index,
+        reviewed: &[ReviewedCall],
+        common: &[Gap],
+        guard: &ImpactGuard,
+    ) -> Option<(CallImpact, bool)> {
         let (tracked, ReviewedCall { change, awaits_restart }) =
             self.calls.iter().zip(reviewed).min_by_key(|(_, own)| rank(&own.change))?;
         let from = if self.asked.from.is_empty() { "outside" } else { &self.asked.from };
@@ -292,6 +300,8 @@ impl Question {
             impact.why = Some(describe_old_route(change));
         } else if *awaits_restart {
             impact.why = Some(UNTIL_RESTART.to_owned());
+        } else if matches!(change.effect, Effect::Breaks | Effect::Decrypts) && impact.why.is_none() {
+            impact.why = describe_network_cause(index, &tracked.call, &change.after.verdict, NOW);
         }
         let (mut coverage, mut unknown) = (Coverage::new(None), UnknownEffects::default());
         for own in reviewed {

@@ -66,7 +66,7 @@ impl ChangeReview {
         let was_cut: HashSet<_> =
             find_all_cut_lifelines(index).into_iter().map(|cut| (cut.pod, cut.lifeline)).collect();
         let (lacked_dns_cache, istiods) = (find_all_cut_off_from_dns_cache(index), UsedIstiod::find_all(index, as_of));
-        let conflicts = find_all_conflicts(index);
+        let conflicts = find_all_conflicts(index, &[]);
         let applied_facts = || manifests.deltas.iter().filter_map(Delta::fact);
         let declared = applied_facts().filter(|fact| fact.kind() == Kind::Namespace).map(|fact| fact.key().name);
         let known_namespaces = KnownNamespaces::new(index, declared);
@@ -119,7 +119,9 @@ impl ChangeReview {
             let text = format!("the effect of {} {} is not simulated", object.kind.name(), object.key);
             gaps.push(ChangeGap::unsimulated(text, GapScope::Marked));
         }
-        for (key, setting) in find_all_conflicts(facts.index()).iter().filter(|(key, _)| !conflicts.contains_key(key)) {
+        for (key, setting) in
+            find_all_conflicts(facts.index(), &restarted).iter().filter(|(key, _)| !conflicts.contains_key(key))
+        {
             let text = format!("for the pods of namespace {}, {}", key.1, setting.describe());
             gaps.push(ChangeGap { text, kind: GapKind::NetworkPlugin, scope: GapScope::Marked });
         }

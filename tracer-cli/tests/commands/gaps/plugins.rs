@@ -149,7 +149,7 @@ fn a_manifest_replaces_the_policy_that_calico_has_stored() {
     let facts = shop() + &object("crd.projectcalico.org/v1", "NetworkPolicy", "default.in", &spec("cart"));
     let change = |app| impact(&facts, &object("projectcalico.org/v3", "NetworkPolicy", "in", &spec(app)), "");
     change("cart").assert(0, &["none"]);
-    change("stock").assert(1, &["breaks"]);
+    change("stock").assert(1, &["breaks", "shop/default.in"]);
 }
 
 #[test]

@@ -100,6 +100,8 @@ pub enum PeerClass {
     ApiServer,
     /// An address outside the cluster.
     World,
+    /// Any end but a pod, if Cilium enforces the policy.
+    NoPodForCilium,
     Ipv4,
 }
 

@@ -81,7 +81,7 @@ pub(super) fn check_side<'a>(
         side.inspection = WireInspection::find(&view, &side, admission);
     }
     let Some((tier, rule)) = denial else { return Some(SideCheck { decision: admission?, ..side }) };
-    if is_own_node && rule.is_none_or(|own| !own.policy.terms.is_of_cilium()) {
+    if is_own_node && (rule.is_none() || !view.is_cilium) {
         return Some(SideCheck { decision: SideDecision::FromOwnNode, ..side });
     }
     let doubt = doubt.filter(|_| admission.is_some());

@@ -231,6 +231,7 @@ impl Display for PeerCondition {
                 PeerClass::OtherNode => "other nodes",
                 PeerClass::ApiServer => "the API server",
                 PeerClass::World => "outside addresses",
+                PeerClass::NoPodForCilium => "(with Cilium) all but pods",
                 PeerClass::Ipv4 => "IPv4",
             }),
             Self::Label(owner, expression) => write!(f, "{}{}", prefix(owner), describe_expression(expression)),

@@ -237,6 +237,9 @@ impl<'v> SideView<'v> {
 
     fn match_class(&self, class: PeerClass, end: &WireEnd) -> RuleMatch {
         match (class, end, end.node()) {
+            (PeerClass::NoPodForCilium, ..) => {
+                RuleMatch::from(self.is_cilium).and(|| self.match_class(PeerClass::Pod, end).negate())
+            }
             (PeerClass::Ipv4, ..) => end.ip().or(self.subject().ip()).map_or(UNKNOWN_PEER, |ip| ip.is_ipv4().into()),
             (_, WireEnd::Unknown { namespace: None, .. }, _) => UNKNOWN_PEER,
             (_, WireEnd::Pod(..) | WireEnd::Unknown { .. }, None) => (class == PeerClass::Pod).into(),

@@ -3,8 +3,8 @@
 use super::spec_value::SpecValue;
 use super::{TRANSPORTS, any_node, doubt_within, select_pods, set_subject};
 use tracer_istio::mesh::facts::{
-    Kind, LabelOwner, NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, PeerClass, PeerCondition, PolicyOrder,
-    PolicyTier, PortSelection, RuleAction, RuleTerms, Transport,
+    Kind, LabelOperator, LabelOwner, NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, PeerClass, PeerCondition,
+    PolicyOrder, PolicyTier, PortSelection, RuleAction, RuleTerms, Transport,
 };
 
 const ACTIONS: [(&str, RuleAction); 4] = [
@@ -64,6 +64,13 @@ fn add_peers(peer: &SpecValue<'_>, peers: &mut Vec<NetworkPeer>) {
     let earlier = peers.len();
     peers.extend(read_pods(&namespaces, &pods).map(|conditions| select_pods(conditions, None)));
     let mut add = |condition| peers.push(NetworkPeer::Matching(condition));
+    // Cilium compares these conditions with every peer, and one without a namespace has none of the labels.
+    let labels = namespaces.selector();
+    if !labels.is_empty()
+        && labels.iter().all(|own| matches!(own.operator, LabelOperator::NotIn | LabelOperator::DoesNotExist))
+    {
+        add(PeerCondition::Is(PeerClass::NoPodForCilium));
+    }
     networks.items().filter_map(|range| range.range()).map(PeerCondition::Range).for_each(&mut add);
     if nodes.is_set() {
         add(if nodes.selector().is_empty() { any_node() } else { doubt_within(any_node(), "the labels of nodes") });

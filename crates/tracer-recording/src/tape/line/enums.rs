@@ -40,6 +40,6 @@ mirror_enums! {
         DnsFailure, AccessDenied, FaultAbort, TokenExpired, TokenNotYetValid, TokenMissing,
         TokenMalformed, IssuerUnknown, AudienceRefused, SignatureUnverified, HeadersTooLarge, PayloadTooLarge,
         RetryBufferFull, LocalRateLimited, RateLimited, InvalidOrigin, UpstreamDuration, DownstreamDuration,
-        Overloaded, DropOverload, UnconditionalDrop, DnsOverflow, EmptyThenClose, ConnectTimeout, Other,
+        Overloaded, DropOverload, UnconditionalDrop, DnsOverflow, EmptyThenClose, ConnectTimeout, PluginDenied, Other,
     }
 }
