@@ -97,6 +97,7 @@ pub(crate) fn judge(
     let mut coverage = Coverage::new(is_empty.then(|| Gap::new(GapKind::NoEvidence, "the manifests imply no call")));
     gaps::add_gaps([&base.seen, &new.seen], &judged, &reach, &mut coverage);
     coverage.extend(unverified);
+    coverage.extend(changes::find_node_policies(changes, [&base.index, &new.index]));
     coverage.extend(describe_unknown(&calls, &findings));
     coverage.extend(describe_other_losses(&losses, &ports));
     for note in analysis.coverage.notes() {

@@ -184,7 +184,13 @@ fn lacks_service_port(index: &Index, record: &FlowRecord) -> bool {
 /// Corrects the verdict on a failed TLS handshake that Cilium's proxy has read as HTTP. Returns whether it did.
 fn blame_http_rule(index: &Index, record: &mut FlowRecord) -> bool {
     use Reason as R;
-    if !matches!(record.verdict.reason, Some(R::MeshHandshakeFailed | R::TlsHandshakeFailed | R::TlsToPlaintextPort)) {
+    let Verdict { class, reason, security, .. } = record.verdict;
+    let has_failed_tls = match reason {
+        Some(R::MeshHandshakeFailed | R::TlsHandshakeFailed | R::TlsToPlaintextPort) => true,
+        None | Some(R::MtlsNotTerminated) => class == Class::Rejected && security == Security::MutualTls,
+        _ => false,
+    };
+    if !has_failed_tls {
         return false;
     }
     let mut denials = find_connections(index, record).0.into_iter().map(|connection| {
@@ -315,7 +321,8 @@ fn find_confirmed_side<'c, 'a>(check: &'c WireCheck<'a>, sign: ConnectSign) -> O
             | PolicyDoubt::Node(_)
             | PolicyDoubt::NodePort
             | PolicyDoubt::Unsimulated(_)
-            | PolicyDoubt::SamePriority,
+            | PolicyDoubt::SamePriority
+            | PolicyDoubt::CiliumDiffers(_),
         ) => sign != ConnectSign::Unanswered,
         _ => false,
     };

@@ -19,6 +19,7 @@ mod connection;
 mod istiod;
 mod migration;
 mod network_policies;
+mod other_policies;
 mod peers;
 mod reach;
 mod repair;
@@ -35,6 +36,7 @@ pub use connection::{
 pub use istiod::{LostIstiod, UsedIstiod};
 pub use migration::{LossKind, Migration, MigrationLoss, label_for_ambient, review_migration};
 pub use network_policies::{PolicyPlan, find_policy_plan};
+pub use other_policies::OtherPolicies;
 pub use reach::{Diversion, Listener};
 pub use repair::{CallRepair, RepairMeans, RepairPlan};
 pub use routes::{GatewayState, RouteChange, TrackedRoutes};

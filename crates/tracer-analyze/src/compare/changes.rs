@@ -6,7 +6,9 @@ use crate::input::find_operated_namespace;
 use crate::subject::{Subject, name_object, name_workload};
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap, HashSet};
+use tracer_api::Gap;
 use tracer_api::ObjectName;
+use tracer_istio::gap::GapKind;
 use tracer_istio::impact::ObjectAction;
 use tracer_istio::mesh::facts::{Kind, Labels, ObjectKey};
 use tracer_istio::mesh::index::Index;
@@ -77,6 +79,19 @@ pub(crate) fn find_changes<'o>(base: &'o [SourceObject], new: &'o [SourceObject]
 
 pub(crate) fn list_deleted<'o>(changes: &[ObjectDifference<'o>]) -> Vec<&'o SourceObject> {
     changes.iter().filter(|change| change.action == ObjectAction::Deleted).map(|change| change.object).collect()
+}
+
+/// Returns a gap for each changed policy of a network plugin that applies to nodes.
+pub(super) fn find_node_policies(changes: &[ObjectDifference<'_>], indexes: [&Index; 2]) -> Vec<Gap> {
+    let describe = |&ObjectDifference { object, former, .. }: &ObjectDifference<'_>| {
+        let kind = object.fact_kind().filter(|kind| kind.is_of_plugin())?;
+        let key = ObjectKey { namespace: object_name(object.namespace()), name: object_name(object.name()) };
+        let is_changed = former.is_none_or(|former| find_substance(former) != find_substance(object));
+        (is_changed && indexes.iter().any(|index| index.is_policy_for_nodes(kind, &key))).then(|| {
+            Gap::new(GapKind::Change, format!("the effect of {} {key} on nodes is not simulated", kind.name()))
+        })
+    };
+    changes.iter().filter_map(describe).collect()
 }
 
 /// Returns whether `new` differs from `old` only by further items at the ends of lists.

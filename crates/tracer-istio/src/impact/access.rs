@@ -2,14 +2,15 @@
 //! that no known call stands for.
 
 mod cover;
+mod network;
 mod port;
 
 pub use port::ServerComparison;
 
 use crate::mesh::facts::{
     Attribute, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Enrolment, JwtRule, Kind, LabelOwner,
-    NetworkPeer, NetworkPolicy, NetworkRule, ObjectKey, PeerCondition, Pod, PolicyDirection, PolicyTarget, PolicyTier,
-    RequestAuthentication, RuleAction, Sidecar,
+    NetworkPeer, NetworkPolicy, ObjectKey, PeerCondition, Pod, PolicyDirection, PolicyTarget, RequestAuthentication,
+    RuleAction, Sidecar,
 };
 use crate::mesh::gateway::find_gateway_policies;
 use crate::mesh::index::Index;
@@ -17,7 +18,8 @@ use crate::mesh::network_policy::may_name_client;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::waypoint::{find_pod_waypoint, find_service_waypoint};
 use crate::net::{Ktime, Name};
-use cover::{NamedClient, can_be_same, covers_access, covers_connections, list_clients};
+use cover::{NamedClient, can_be_same, covers_access, list_clients};
+use network::{compare_network, decide_alone, list_admissions};
 use rustc_hash::{FxHashMap as HashMap, FxHashSet as HashSet};
 use std::ops::Deref;
 
@@ -92,54 +94,6 @@ pub fn hide_policies(index: &mut Index, as_of: Ktime) -> impl Deref<Target = Ind
         }
     }
     trial
-}
-
-/// Returns whether the policies are read in full, and surely deny all that they do not admit.
-fn decide_alone(index: &Index, policies: &[&NetworkPolicy]) -> bool {
-    policies.iter().all(|NetworkPolicy { is_partial, terms, .. }| {
-        !is_partial
-            && terms.tier == PolicyTier::Default
-            && terms.subject.is_empty()
-            && index.cilium().is_none_or(|cilium| !cilium.ignored_kinds.contains(&terms.kind))
-    })
-}
-
-/// Returns the rules that admit, or one for all connections if no policy isolates the pod.
-fn list_admissions(policies: &[&NetworkPolicy], direction: PolicyDirection) -> Vec<NetworkRule> {
-    let last_tier =
-        policies.iter().rfind(|policy| policy.terms.is_isolating(direction)).map(|policy| &policy.terms.tier);
-    let rules = policies.iter().flat_map(|policy| {
-        let is_last = last_tier == Some(&policy.terms.tier);
-        let rules = policy.rules(direction).into_iter().flatten();
-        rules.filter(move |rule| {
-            rule.terms.action == RuleAction::Allow || is_last && rule.terms.action == RuleAction::Pass
-        })
-    });
-    if last_tier.is_some() { rules.cloned().collect() } else { vec![NetworkRule::default()] }
-}
-
-/// Returns whether a change of policies may refuse more by denials, by their order, or by reading the payload.
-fn may_deny_more(old: &[&NetworkPolicy], new: &[&NetworkPolicy], direction: PolicyDirection) -> bool {
-    let is_special = |rule: &NetworkRule| rule.terms.action != RuleAction::Allow || rule.terms.inspection.is_some();
-    let is_ordered = |policy: &&NetworkPolicy| {
-        let has_special = || policy.rules(direction).into_iter().flatten().any(is_special);
-        !policy.terms.is_of_cilium() && (policy.terms.tier != PolicyTier::Default || has_special())
-    };
-    let is_kept = |policy: &&NetworkPolicy, others: &[&NetworkPolicy]| {
-        others.iter().any(|other| {
-            (&other.terms.tier, other.terms.order, other.rules(direction))
-                == (&policy.terms.tier, policy.terms.order, policy.rules(direction))
-        })
-    };
-    let has_order = new.iter().any(is_ordered);
-    let known = || old.iter().filter_map(|policy| policy.rules(direction)).flatten();
-    has_order && old.iter().any(|policy| !is_kept(policy, new))
-        || new.iter().filter(|policy| !is_kept(policy, old)).any(|policy| {
-            let mut special = policy.rules(direction).into_iter().flatten().filter(|rule| is_special(rule));
-            policy.is_partial
-                || matches!(policy.terms.tier, PolicyTier::Named(_))
-                || special.any(|rule| has_order || known().all(|own| own != rule))
-        })
 }
 
 /// Returns the first running pod of each workload.
@@ -253,24 +207,6 @@ fn compare_proxy(index: &Index, [(old, old_tokens), (new, new_tokens)]: &[ProxyP
     conclude(is_closed(new), policies)
 }
 
-fn compare_network(scopes: ScopePair<'_>, direction: PolicyDirection) -> Option<Narrowing> {
-    let [old, new] = scopes.map(|scope| scope.index.selecting_policies(scope.proxy, direction));
-    // Only a rule shows that a pod makes calls which the manifests lack, but a Service invites calls.
-    if old == new
-        || new.is_empty()
-        || scopes[1].proxy.host_network
-        || old.is_empty() && direction == PolicyDirection::Egress
-    {
-        return None;
-    }
-    let [admitted, admits] = [&old, &new].map(|policies| list_admissions(policies, direction));
-    let wide: Vec<_> = admits.iter().collect();
-    (admitted.iter().any(|rule| !covers_connections(&wide, rule)) || may_deny_more(&old, &new, direction))
-        .then_some(())?;
-    let is_total = admits.is_empty() && !admitted.is_empty() && decide_alone(scopes[1].index, &new);
-    conclude(is_total, list_different(&old, &new).map(|policy| (policy.terms.kind, policy.key.clone())).collect())
-}
-
 /// Returns the Sidecars if one imported a Service that its successor does not.
 fn compare_imports([old, new]: ScopePair<'_>) -> Option<Narrowing> {
     let sidecars = [old.sidecar?, new.sidecar?];
@@ -336,7 +272,7 @@ impl<'i> AdmittedClients<'i> {
                 accounts.for_each(|account| names.by_account.entry(account).or_default().push(&policy.key));
             }
         }
-        for policy in index.all_network_policies() {
+        for policy in index.all_network_policies().filter(|own| index.applies_to(own, PolicyDirection::Ingress)) {
             for peer in policy.ingress.iter().flatten().flat_map(|rule| &rule.peers) {
                 if let NetworkPeer::Matching(condition) = peer {
                     names.add_condition(condition, policy);

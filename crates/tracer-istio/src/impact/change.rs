@@ -335,9 +335,7 @@ pub fn is_unsimulated(kind: Kind) -> bool {
 fn is_unsimulated_fact(fact: &Fact) -> bool {
     match fact {
         Fact::EnvoyFilter(filter) => !filter.is_passive(),
-        crate::plugin_policy!(Fact(policy)) => {
-            policy.parts.iter().any(|part| part.is_partial || part.ingress.is_none() && part.egress.is_none())
-        }
+        crate::plugin_policy!(Fact(policy)) => policy.parts.iter().any(|part| part.is_partial || part.is_for_nodes()),
         _ => is_unsimulated(fact.kind()),
     }
 }

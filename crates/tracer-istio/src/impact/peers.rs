@@ -5,7 +5,7 @@ use super::change::is_managed;
 use super::hash;
 use crate::mesh::facts::{Labels, Pod, PolicyDirection};
 use crate::mesh::index::Index;
-use crate::mesh::network_policy::{WireConnection, WireEnd};
+use crate::mesh::network_policy::{WireConnection, WireEnd, find_enforcement};
 use crate::net::Ktime;
 use crate::walk::find_wire_connections;
 use crate::walk::outcome::{Call, Caveat};
@@ -21,7 +21,10 @@ pub(super) fn hash_all(index: &Index, call: &Call, as_of: Ktime) -> Vec<u64> {
         PolicyDirection::ALL.map(|direction| {
             let pods = connection.subject_and_peer(direction).0.pod().into_iter();
             let policies = pods.flat_map(|pod| index.selecting_policies(pod, direction));
-            policies.map(|policy| policy.terms.digest).fold(0, u32::wrapping_add)
+            let of_plugins = policies.filter(|policy| policy.terms.kind.is_of_plugin());
+            of_plugins
+                .map(|policy| hash(&(policy.terms.digest, find_enforcement(index, policy))))
+                .fold(0, u64::wrapping_add)
         })
     };
     let connections = find_wire_connections(index, call, as_of).into_iter();

@@ -9,14 +9,14 @@ mod inspection;
 mod lifelines;
 mod matching;
 
-pub(crate) use decide::sort_by_rank;
+pub(crate) use decide::{find_enforcement, follows_network_policies, sort_by_rank};
 pub use inspection::WireInspection;
 pub(crate) use inspection::describe_dns_filter;
 pub use lifelines::{
     CutLifeline, Lifeline, describe_closed_dns_cache, find_all_cut_lifelines, find_all_cut_off_from_dns_cache,
     find_cut_lifelines, is_cut_off_from_dns_cache,
 };
-pub(crate) use lifelines::{XDS_PORT, find_lifelines, has_dns_cache};
+pub(crate) use lifelines::{XDS_PORT, describe_lifeline_doubt, find_lifelines, has_dns_cache};
 pub(crate) use matching::{may_name_client, may_select};
 
 use super::facts::{Enrolment, Kind, NetworkPolicy, NetworkRule, ObjectKey, Pod, PolicyDirection, Transport};
@@ -117,6 +117,8 @@ pub enum PolicyDoubt {
     SamePriority,
     /// Cilium is set not to enforce this kind.
     IgnoredKind(Kind),
+    /// Cilium 1.20 can do this, although Kubernetes specifies otherwise.
+    CiliumDiffers(&'static str),
     /// Cilium may hide this label from policies.
     HiddenLabel(Name),
 }
@@ -248,6 +250,16 @@ impl SideCheck<'_> {
 
     pub fn may_deny(&self) -> bool {
         matches!(self.decision, SideDecision::Denied | SideDecision::Doubtful(_))
+    }
+
+    /// Returns whether the decision depends on a part of a plugin's policy that is not simulated.
+    fn has_unknown_rule(&self) -> bool {
+        match &self.decision {
+            SideDecision::Doubtful(PolicyDoubt::PartialPolicy(kind, _)) => *kind != Kind::NetworkPolicy,
+            decision => {
+                matches!(decision, SideDecision::Doubtful(PolicyDoubt::Unsimulated(_) | PolicyDoubt::UnknownTier(_)))
+            }
+        }
     }
 
     /// Returns whether the policies lack a rule for the address of the kubelet's probes.

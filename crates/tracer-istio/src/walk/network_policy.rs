@@ -2,10 +2,11 @@
 
 use super::context::{CallContext, HopEndpoint, PolicyUse, SourcePath, Trace, VisibleTarget};
 use super::outcome::{CallSource, Caveat, ClientBytes, Component, MaybeKnown};
-use crate::mesh::facts::Pod;
+use crate::mesh::facts::{Pod, PolicyDirection};
 use crate::mesh::index::AddressOwner;
 use crate::mesh::network_policy::{
-    SideDecision, WireCheck, WireConnection, WireEnd, describe_dns_filter, find_cut_lifelines,
+    Lifeline, SideDecision, WireCheck, WireConnection, WireEnd, describe_dns_filter, describe_lifeline_doubt,
+    find_cut_lifelines,
 };
 use crate::mesh::registry::ServiceRegistry;
 use crate::mesh::xds::client_tls::HopEncryption;
@@ -110,6 +111,13 @@ pub(super) fn describe<T: Trace>(
             find_cut_lifelines(index, &side.pod).into_iter().filter(move |cut| is_client || cut.is_of_istiod())
         });
         caveats.extend(cuts.map(Caveat::CutLifeline));
+        for side in check.sides.iter().filter(|side| !side.may_deny()) {
+            let needs_dns = side.direction == PolicyDirection::Egress && context.destination_pod().is_none();
+            let lifelines = Lifeline::ALL.into_iter().filter(|own| needs_dns || *own == Lifeline::Istiod);
+            caveats.extend(
+                lifelines.filter_map(|own| describe_lifeline_doubt(index, &side.pod, own)).map(Caveat::NetworkPolicy),
+            );
+        }
         caveats.extend(find_dns_filter(context, &path.sends).map(Caveat::NetworkPolicy));
     }
     for caveat in caveats {

@@ -2,7 +2,9 @@
 
 use super::values::{MAX_UNREAD, ValueParser, to_name, to_object_key};
 use crate::object::{self, IntOrString, IpBlock, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicyRule};
-use tracer_istio::mesh::facts::{NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, PortSelection};
+use tracer_istio::mesh::facts::{
+    Kind, NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, PolicyDirection, PolicyTerms, PortSelection,
+};
 
 pub(super) fn lower_network_policy(policy: &object::NetworkPolicy, values: &mut ValueParser) -> NetworkPolicy {
     let object::NetworkPolicy { metadata, spec } = policy;
@@ -18,10 +20,20 @@ pub(super) fn lower_network_policy(policy: &object::NetworkPolicy, values: &mut 
     let has_egress_rules = !egress.is_empty() || is_skipped("spec.egress");
     let has_egress = has_unknown_type || types.is_empty() && has_egress_rules || types.contains(&Some(false));
     let pods = values.parse_selector("spec.podSelector", pod_selector);
-    let ingress = has_ingress.then(|| lower_rules(ingress, true, values));
-    let egress = has_egress.then(|| lower_rules(egress, false, values));
+    let mut unlisted = None;
+    let mut lower = |is_listed: bool, rules: &[_], direction| {
+        let is_ingress = direction == PolicyDirection::Ingress;
+        if is_listed {
+            return Some(lower_rules(rules, is_ingress, values));
+        }
+        unlisted = Some(rules.first().map(|_| direction)?);
+        Some(lower_rules(rules, is_ingress, &mut ValueParser::default()))
+    };
+    let ingress = lower(has_ingress, ingress, PolicyDirection::Ingress);
+    let egress = lower(has_egress, egress, PolicyDirection::Egress);
     let is_partial = values.count_unread() > earlier || values.count_unread() >= MAX_UNREAD || is_skipped("spec");
-    NetworkPolicy { is_partial, ..NetworkPolicy::new(to_object_key(metadata), pods, ingress, egress) }
+    let terms = PolicyTerms { unlisted, ..PolicyTerms::of_kind(Kind::NetworkPolicy) };
+    NetworkPolicy { key: to_object_key(metadata), pods, ingress, egress, is_partial, terms }
 }
 
 fn lower_rules(rules: &[Option<NetworkPolicyRule>], is_ingress: bool, values: &mut ValueParser) -> Vec<NetworkRule> {

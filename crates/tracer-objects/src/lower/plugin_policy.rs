@@ -36,7 +36,9 @@ pub(super) fn lower_policy(kind: Kind, policy: &object::PluginPolicy, values: &m
             _ if is_cut => part.terms.tier = PolicyTier::Admin,
             _ if part.terms.is_of_cilium() => cilium::lower_spec(&spec, &mut part),
             Kind::CalicoNetworkPolicy | Kind::CalicoGlobalNetworkPolicy => {
-                calico::lower_spec(&spec, api_version.starts_with("crd."), &mut part);
+                let of_nodes = part.clone();
+                let guards_nodes = calico::lower_spec(&spec, api_version.starts_with("crd."), &mut part);
+                parts.extend(guards_nodes.then_some(of_nodes));
             }
             _ => admin::lower_spec(&spec, &mut part),
         }
@@ -92,8 +94,8 @@ fn require_namespace(name: &str) -> PeerCondition {
 }
 
 /// Returns a condition that fails outside of `scope`, and is unknown within it.
-fn doubt_within(scope: PeerCondition, what: &str) -> PeerCondition {
-    PeerCondition::All(vec![scope, PeerCondition::Unknown(tracer_text::phrase(what).as_ref().into())])
+fn doubt_within(scope: PeerCondition, what: &str, value: &SpecValue<'_>) -> PeerCondition {
+    PeerCondition::All(vec![scope, PeerCondition::Unknown(what.into(), value.digest())])
 }
 
 fn any_node() -> PeerCondition {

@@ -134,7 +134,13 @@ fn a_rule_on_http_breaks_mutual_tls_and_is_a_gap_for_plaintext() {
 
 #[test]
 fn a_rule_on_dns_is_a_gap_for_other_names() {
-    for (pattern, status) in [("*", 0), ("*.*.svc.cluster.local", 0), ("**.local", 0), ("*.cluster.local", 1)] {
+    for (pattern, status) in [
+        ("*", 0),
+        ("*.*.svc.cluster.local", 0),
+        ("**.local", 0),
+        ("*.cluster.local", 1),
+        ("*.shop.svc.cluster.local", 1),
+    ] {
         let dns = format!("{{ports: [{{port: '53'}}], rules: {{dns: [{{matchPattern: '{pattern}'}}]}}}}");
         let rules = format!("egress: [{{toPorts: [{dns}, {{ports: [{{port: '8080'}}, {{port: '15012'}}]}}]}}]");
         explain(&(shop() + &policy("cart", &rules)), GUARD)
@@ -169,5 +175,55 @@ fn a_new_render_fails_if_it_admits_less_than_the_old() {
             "impact --base old.yaml -f new.yaml",
         )
         .assert(status, &[]);
+    }
+}
+
+fn calico(kind: &str, name: &str, spec: &str) -> String {
+    object("projectcalico.org/v3", kind, name, &format!("{{{spec}}}"))
+}
+
+#[test]
+fn a_new_render_is_compared_in_the_parts_that_no_call_touches() {
+    let names = |names| policy("web", &format!("egress: [{{toEntities: [cluster]}}, {{toFQDNs: [{names}]}}]"));
+    let from_cart = "selector: app == 'web', ingress: [{action: Allow, source: {selector: app == 'cart'}}]";
+    let tier = |action| {
+        calico("Tier", "t", &format!("order: 1, defaultAction: {action}"))
+            + &calico("NetworkPolicy", "t.web", &format!("tier: t, {from_cart}"))
+    };
+    let ports = |ports| {
+        object("networking.k8s.io/v1", "NetworkPolicy", "in", &format!("{{ingress: [{{ports: [{ports}]}}]}}"))
+            + &calico("GlobalNetworkPolicy", "last", "ingress: [{action: Deny}]")
+    };
+    let of_nodes = object("cilium.io/v2", "CiliumClusterwideNetworkPolicy", "n", "{nodeSelector: {}, ingress: [{}]}");
+    for (old, new, status) in [
+        (names("{matchName: a.example}"), names("{matchName: b.example}"), 1),
+        (names("{matchName: a.example}"), names("{matchName: b.example}, {matchName: a.example}"), 0),
+        (tier("Pass"), tier("Deny"), 1),
+        (ports("{port: 8080}"), ports("{port: 8080}, {port: 9090}"), 0),
+        (String::new(), of_nodes.clone(), 1),
+        (of_nodes.clone(), of_nodes + &workload("Deployment", "stock", "stock"), 0),
+    ] {
+        let [old, new] = [old, new].map(|objects| chart("http://web:80") + &objects);
+        run_command(
+            &[("old.yaml", old.as_bytes()), ("new.yaml", new.as_bytes())],
+            "impact --base old.yaml -f new.yaml",
+        )
+        .assert(status, &[]);
+    }
+}
+
+#[test]
+fn an_uncertain_rule_hides_no_cut_from_dns() {
+    let egress = |rules: &str| chart("http://web:80") + &calico("NetworkPolicy", "out", &format!("egress: [{rules}]"));
+    let to_web = "{action: Allow, protocol: TCP, destination: {ports: [8080, 15012]}}";
+    for peer in [
+        "nets: [203.0.113.0/24]",
+        "namespaceSelector: global()",
+        "serviceAccounts: {selector: has(a)}, namespaceSelector: all()",
+    ] {
+        analyze(&egress(&format!("{to_web}, {{action: Allow, destination: {{{peer}}}}}")), "").assert(1, &["DNS"]);
+    }
+    for peer in ["nets: [169.254.169.254/32]", "namespaceSelector: global()"] {
+        analyze(&egress(&format!("{{action: Deny, destination: {{{peer}}}}}, {{action: Allow}}")), "").assert(0, &[]);
     }
 }

@@ -119,6 +119,10 @@ impl NetworkPolicy {
         Self { key, pods, ingress, egress, is_partial: false, terms: PolicyTerms::of_kind(Kind::NetworkPolicy) }
     }
 
+    pub(crate) fn is_for_nodes(&self) -> bool {
+        self.ingress.is_none() && self.egress.is_none()
+    }
+
     /// Returns the rules for a direction, or `None` if the policy does not apply to it.
     pub fn rules(&self, direction: PolicyDirection) -> Option<&[NetworkRule]> {
         match direction {

@@ -14,6 +14,8 @@ pub struct PolicyTerms {
     pub order: PolicyOrder,
     /// For egress and for ingress: whether the tier denies a connection that none of its rules decides.
     pub isolates: [bool; 2],
+    /// The direction that has rules although `policyTypes` lacks it. Only Cilium enforces such rules.
+    pub unlisted: Option<PolicyDirection>,
     /// The conditions that a selected pod meets besides its labels.
     pub subject: Box<[PeerCondition]>,
     /// A hash of the spec of a plugin's policy. It shows a change of the parts that are not simulated.
@@ -32,7 +34,7 @@ pub enum PolicyTier {
 }
 
 /// An `order` or `priority`, in millionths. The lowest comes first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub struct PolicyOrder(i64);
 
 /// The effect of a rule, and its place in its object.
@@ -60,8 +62,8 @@ pub enum Inspection {
     Http { admits_all: bool, digest: u32 },
     /// A proxy refuses the DNS questions that match none of these patterns.
     Dns(Vec<Name>),
-    /// This field asks for another check.
-    Other(&'static str),
+    /// This field asks for another check. The number is a hash of its value.
+    Other(&'static str, u32),
 }
 
 /// A condition on one end of a connection.
@@ -86,8 +88,8 @@ pub enum PeerCondition {
     Port(NetworkPort),
     /// The pod that the policy selects meets the condition.
     Subject(Box<Self>),
-    /// The result depends on the named thing, which is not simulated.
-    Unknown(Name),
+    /// The result depends on the named thing, which is not simulated. The number is a hash of its text in the policy.
+    Unknown(Name, u32),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -100,8 +102,8 @@ pub enum PeerClass {
     ApiServer,
     /// An address outside the cluster.
     World,
-    /// Any end but a pod, if Cilium enforces the policy.
-    NoPodForCilium,
+    /// If Cilium enforces the policy: any end but a pod, and possibly a pod.
+    AnyForCilium,
     Ipv4,
 }
 
@@ -135,7 +137,7 @@ impl PolicyTerms {
     /// Returns the terms of a NetworkPolicy for this kind. Calico gives each NetworkPolicy the order 1000.
     pub fn of_kind(kind: Kind) -> Self {
         let (tier, order) = (PolicyTier::Default, PolicyOrder::new(1000.0));
-        Self { kind, spec: None, tier, order, isolates: [true; 2], subject: Box::default(), digest: 0 }
+        Self { kind, spec: None, tier, order, isolates: [true; 2], unlisted: None, subject: Box::default(), digest: 0 }
     }
 
     pub fn is_isolating(&self, direction: PolicyDirection) -> bool {

@@ -172,10 +172,8 @@ impl Index {
         if let Delta::Remove(kind @ (Kind::CalicoNetworkPolicy | Kind::CalicoGlobalNetworkPolicy), key) = change {
             return Some(Delta::Remove(*kind, find(*kind, key)?));
         }
-        let fact @ (Fact::CalicoNetworkPolicy(policy) | Fact::CalicoGlobalNetworkPolicy(policy)) = change.fact()?
-        else {
-            return None;
-        };
+        let fact = change.fact()?;
+        let (Fact::CalicoNetworkPolicy(policy) | Fact::CalicoGlobalNetworkPolicy(policy)) = fact else { return None };
         let key = find(fact.kind(), &policy.key)?;
         let parts = policy.parts.iter().map(|part| NetworkPolicy { key: key.clone(), ..part.clone() }).collect();
         let fact = Box::new(PluginPolicy { key, parts }.into_fact(fact.kind())?);
@@ -185,9 +183,18 @@ impl Index {
         })
     }
 
+    pub fn is_policy_for_nodes(&self, kind: Kind, key: &ObjectKey) -> bool {
+        self.network_policies.get(kind, key).is_some_and(|parts| parts.iter().any(NetworkPolicy::is_for_nodes))
+    }
+
     /// Returns the known policies of all kinds and namespaces.
     pub(crate) fn all_network_policies(&self) -> impl Iterator<Item = &NetworkPolicy> {
         self.network_policies.by_namespace.values().flat_map(|policies| policies.by_name.values()).flatten()
+    }
+
+    /// Returns whether the network plugin applies a policy to this direction.
+    pub(crate) fn applies_to(&self, policy: &NetworkPolicy, direction: PolicyDirection) -> bool {
+        policy.rules(direction).is_some() && (policy.terms.unlisted != Some(direction) || self.cilium().is_some())
     }
 
     /// Returns whether a policy may select a pod of this namespace.
@@ -201,7 +208,7 @@ impl Index {
     pub fn selecting_policies(&self, pod: &Pod, direction: PolicyDirection) -> SelectingPolicies<'_> {
         let home = &pod.key.namespace;
         self.need_namespace(home);
-        let selects = |policy: &&NetworkPolicy| policy.rules(direction).is_some() && may_select(self, policy, pod);
+        let selects = |policy: &&NetworkPolicy| self.applies_to(policy, direction) && may_select(self, policy, pod);
         let mut found = SelectingPolicies::new();
         found.extend(self.cilium().and_then(|cilium| cilium.default_deny.as_ref()).filter(selects));
         for scope in [home.as_str(), ""] {

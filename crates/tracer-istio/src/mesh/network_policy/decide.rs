@@ -6,7 +6,7 @@ use super::inspection::WireInspection;
 use super::matching::{RuleMatch, SideView, match_subject};
 use super::{PolicyDoubt, PolicyRule, SideCheck, SideDecision, WireConnection, WireEnd};
 use crate::mesh::facts::{
-    Enforcement, Kind, NetworkPolicy, ObjectKey, Pod, PolicyDirection, PolicyOrder, PolicyTier, RuleAction,
+    Enforcement, Kind, NetworkPolicy, ObjectKey, Pod, PolicyDirection, PolicyOrder, PolicyTerms, PolicyTier, RuleAction,
 };
 use crate::mesh::index::Index;
 use std::sync::Arc;
@@ -33,6 +33,21 @@ fn find_tier(index: &Index, tier: &PolicyTier) -> Option<(PolicyOrder, bool)> {
             _ => None,
         },
     }
+}
+
+/// Returns what other objects decide about a policy: the result of [`find_tier`], and whether Cilium ignores its kind.
+pub(crate) fn find_enforcement(index: &Index, policy: &NetworkPolicy) -> (Option<(PolicyOrder, bool)>, bool) {
+    (
+        find_tier(index, &policy.terms.tier),
+        index.cilium().is_some_and(|own| own.ignored_kinds.contains(&policy.terms.kind)),
+    )
+}
+
+/// Returns whether a NetworkPolicy may admit a connection before this policy can deny it.
+pub(crate) fn follows_network_policies(index: &Index, policy: &NetworkPolicy) -> bool {
+    let rank = |terms: &PolicyTerms| Some((find_tier(index, &terms.tier)?.0, terms.order));
+    !policy.terms.is_of_cilium()
+        && rank(&policy.terms).is_none_or(|own| Some(own) >= rank(&PolicyTerms::of_kind(Kind::NetworkPolicy)))
 }
 
 /// Sorts policies into the order in which they decide. An unknown tier comes first, because it may.
@@ -72,6 +87,7 @@ pub(super) fn check_side<'a>(
     {
         ends.admission.get_or_insert(SideDecision::NotIsolated);
     }
+    ends.doubt_last_pass(&view, &side.policies);
     let is_own_node = is_ingress
         && !connection.by_node_port
         && view.peer.node().is_some_and(|node| *node == pod.node && !node.is_empty())
@@ -172,6 +188,20 @@ impl<'a> PolicyEnds<'a> {
             }
         }
         false
+    }
+
+    /// Notes that Cilium can turn a Pass of the last tier into the default denial of an isolated pod, even if an earlier
+    /// tier admits the connection.
+    fn doubt_last_pass(&mut self, view: &SideView<'_>, policies: &[&'a NetworkPolicy]) {
+        let last = policies.iter().filter(|policy| view.is_cilium && policy.terms.tier == PolicyTier::Baseline);
+        let mut rules = last.flat_map(|policy| PolicyRule::list(policy, view.direction));
+        if let Some(pass) =
+            rules.find(|own| own.rule.terms.action == RuleAction::Pass && view.match_rule(*own) != RuleMatch::No)
+            && policies.iter().any(|policy| policy.terms.is_isolating(view.direction))
+        {
+            self.denial.get_or_insert((&pass.policy.terms.tier, Some(pass)));
+            self.doubt.get_or_insert(PolicyDoubt::CiliumDiffers("deny what a rule of the tier Baseline passes"));
+        }
     }
 
     /// Notes rules that are unknown. They may admit the connection, and with `denying` also deny it.

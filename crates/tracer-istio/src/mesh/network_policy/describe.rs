@@ -231,7 +231,7 @@ impl Display for PeerCondition {
                 PeerClass::OtherNode => "other nodes",
                 PeerClass::ApiServer => "the API server",
                 PeerClass::World => "outside addresses",
-                PeerClass::NoPodForCilium => "(with Cilium) all but pods",
+                PeerClass::AnyForCilium => "(with Cilium) other peers",
                 PeerClass::Ipv4 => "IPv4",
             }),
             Self::Label(owner, expression) => write!(f, "{}{}", prefix(owner), describe_expression(expression)),
@@ -247,7 +247,7 @@ impl Display for PeerCondition {
             Self::SelectedBy(key) | Self::EndpointOf(key) => write!(f, "the endpoints of Service {key}"),
             Self::Port(port) => port.fmt(f),
             Self::Subject(part) => write!(f, "{part} on its own side"),
-            Self::Unknown(what) => what.fmt(f),
+            Self::Unknown(what, _) => what.fmt(f),
         }
     }
 }
@@ -322,6 +322,7 @@ impl Display for PolicyDoubt {
             PolicyDoubt::IgnoredKind(kind) => {
                 write!(f, "with its ConfigMap, Cilium enforces no {}, but another plugin may", kind.name())
             }
+            PolicyDoubt::CiliumDiffers(what) => write!(f, "in a ClusterNetworkPolicy, Cilium can {what}"),
             PolicyDoubt::HiddenLabel(key) => write!(f, "Cilium may leave the label {key} out of a pod's identity"),
         }
     }

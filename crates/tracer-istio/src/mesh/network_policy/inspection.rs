@@ -52,7 +52,7 @@ impl<'a> WireInspection<'a> {
     /// Returns the sentence for a gap.
     pub(super) fn describe_doubt(&self) -> String {
         let what = match self.by.rule.terms.inspection.as_deref() {
-            Some(Inspection::Other(field)) => field,
+            Some(Inspection::Other(field, _)) => field,
             Some(Inspection::Dns(_)) => "rules.dns",
             _ => "rules.http",
         };

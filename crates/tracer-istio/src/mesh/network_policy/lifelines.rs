@@ -1,7 +1,7 @@
 //! The connections that a pod needs besides its calls: to istiod and to the cluster's DNS. A policy that denies one of
 //! them breaks the pod's calls later, or before the first SYN.
 
-use super::{WireConnection, WireEnd};
+use super::{SideCheck, WireConnection, WireEnd, describe_dns_filter};
 use crate::mesh::facts::{Enrolment, Kind, NetworkPeer, ObjectKey, PeerCondition, Pod, PolicyDirection, Transport};
 use crate::mesh::index::Index;
 use crate::net::Name;
@@ -138,7 +138,11 @@ fn may_reach_dns_cache(index: &Index, pod: &Arc<Pod>) -> Option<bool> {
     let mut ends = addresses.chain((!cache.host_network).then(|| WireEnd::of_pod(cache, None)));
     Some(ends.any(|to| {
         let connection = WireConnection::tcp(WireEnd::of_pod(pod, None), to, 53);
-        WireConnection { transport: Transport::Udp, ..connection }.check(index).denial().is_none()
+        WireConnection { transport: Transport::Udp, ..connection }
+            .check(index)
+            .sides
+            .iter()
+            .all(|side| !side.is_denied() && !side.has_unknown_rule())
     }))
 }
 
@@ -167,7 +171,9 @@ pub fn find_cut_lifelines(index: &Index, pod: &Arc<Pod>) -> Vec<CutLifeline> {
         if !is_isolated && !is_guarded() {
             return None;
         }
-        let mut checks = find_lifelines(index, pod, lifeline).into_iter().map(|connection| connection.check(index));
+        let mut checks = find_lifelines(index, pod, lifeline)
+            .into_iter()
+            .map(|connection| connection.check(index).with_payload(false));
         let first = checks.next()?;
         let side = first.denial().filter(|_| checks.all(|check| check.denial().is_some()))?;
         if lifeline == Lifeline::Dns && may_reach_dns_cache(index, pod) == Some(true) {
@@ -177,6 +183,26 @@ pub fn find_cut_lifelines(index: &Index, pod: &Arc<Pod>) -> Vec<CutLifeline> {
         Some(CutLifeline { pod: pod.key.clone(), lifeline, port, policies })
     };
     Lifeline::ALL.into_iter().filter_map(find).collect()
+}
+
+/// Returns a sentence if the pod has this lifeline only by a rule that is not simulated.
+pub(crate) fn describe_lifeline_doubt(index: &Index, pod: &Arc<Pod>, lifeline: Lifeline) -> Option<String> {
+    Kind::PLUGIN_POLICIES.iter().find(|kind| index.count_objects(**kind) > 0)?;
+    let connections = find_lifelines(index, pod, lifeline);
+    if lifeline == Lifeline::Istiod && !connections.is_empty() {
+        let host = index.domain().service_host(&index.revision_of(pod).istiod.key);
+        if let filter @ Some(_) = describe_dns_filter(index, pod, Some(&host)) {
+            return filter;
+        }
+    }
+    let mut doubt = None;
+    for check in connections.into_iter().map(|own| own.check(index)).filter(|check| check.denial().is_none()) {
+        check.sides.iter().any(SideCheck::has_unknown_rule).then_some(())?;
+        doubt = doubt.or_else(|| check.describe_doubts(index).into_iter().next());
+    }
+    let server = if lifeline == Lifeline::Istiod { "istiod" } else { "the cluster's DNS" };
+    let doubt = doubt.filter(|_| lifeline == Lifeline::Istiod || may_reach_dns_cache(index, pod) != Some(true))?;
+    Some(format!("{} may be cut off from {server}: {doubt}", pod.key))
 }
 
 /// Returns the cut lifelines of all known pods, for one pod of each workload.

@@ -51,7 +51,9 @@ pub(super) struct SideView<'v> {
 
 /// Returns whether a policy of the pod's namespace, or of the cluster, may select the pod.
 pub(crate) fn may_select(index: &Index, policy: &NetworkPolicy, pod: &Pod) -> bool {
-    policy.pods.selects(&pod.labels) && match_subject(index, policy, pod) != RuleMatch::No
+    let is_cilium = || policy.terms.is_of_cilium() || index.cilium().is_some();
+    (policy.pods.selects(&pod.labels) || is_cilium() && selects_visible(index, &policy.pods, pod))
+        && match_subject(index, policy, pod) != RuleMatch::No
 }
 
 /// Returns whether a peer in this policy may stand for the pod, by its labels and its ServiceAccount.
@@ -79,6 +81,14 @@ pub(super) fn match_subject(index: &Index, policy: &NetworkPolicy, pod: &Pod) ->
         (false, _) => doubt_hidden_labels(index, &policy.pods),
     };
     terms.subject.iter().fold(enforced, |all, one| all.and(|| match_identity(index, one, pod)))
+}
+
+/// Returns whether a selector selects a pod that lacks the labels which Cilium may hide.
+fn selects_visible(index: &Index, selector: &LabelSelector, pod: &Pod) -> bool {
+    let find = |key: &Name| pod.labels.get(key).filter(|_| doubt_hidden_label(index, key) == RuleMatch::Yes);
+    !selector.match_expressions.is_empty()
+        && selector.match_labels.selects(&pod.labels)
+        && selector.match_expressions.iter().all(|expression| expression.accepts(find(&expression.key)))
 }
 
 fn doubt_hidden_labels(index: &Index, selector: &LabelSelector) -> RuleMatch {
@@ -111,7 +121,7 @@ fn evaluate(condition: &PeerCondition, match_test: &dyn Fn(&PeerCondition) -> Ru
             is_pod => parts.iter().fold(is_pod, |all, one| all.and(|| evaluate(one, match_test))),
         },
         PeerCondition::Not(part) => evaluate(part, match_test).negate(),
-        PeerCondition::Unknown(what) => RuleMatch::Maybe(PolicyDoubt::Unsimulated(what.clone())),
+        PeerCondition::Unknown(what, _) => RuleMatch::Maybe(PolicyDoubt::Unsimulated(what.clone())),
         test => match_test(test),
     }
 }
@@ -190,10 +200,8 @@ impl<'v> SideView<'v> {
                     .iter()
                     .fold(self.match_range(*cidr, end), |all, one| all.and(|| self.match_range(*one, end).negate())),
                 NetworkPeer::Pods { .. } if !is_plain && end.node().is_some() => RuleMatch::No,
-                NetworkPeer::Pods { namespaces, pods } => {
-                    match_pods(self.index, policy, namespaces.as_ref(), pods, end)
-                        .and(|| if self.is_cilium { doubt_hidden_labels(self.index, pods) } else { RuleMatch::Yes })
-                }
+                NetworkPeer::Pods { namespaces, pods } => match_pods(self, policy, namespaces.as_ref(), pods)
+                    .and(|| if self.is_cilium { doubt_hidden_labels(self.index, pods) } else { RuleMatch::Yes }),
                 NetworkPeer::Matching(condition) => evaluate(condition, &|test| self.match_test(test, end)),
             }
         }));
@@ -237,8 +245,11 @@ impl<'v> SideView<'v> {
 
     fn match_class(&self, class: PeerClass, end: &WireEnd) -> RuleMatch {
         match (class, end, end.node()) {
-            (PeerClass::NoPodForCilium, ..) => {
-                RuleMatch::from(self.is_cilium).and(|| self.match_class(PeerClass::Pod, end).negate())
+            (PeerClass::AnyForCilium, ..) => {
+                RuleMatch::from(self.is_cilium).and(|| match self.match_class(PeerClass::Pod, end) {
+                    RuleMatch::No => RuleMatch::Yes,
+                    _ => RuleMatch::Maybe(PolicyDoubt::CiliumDiffers("match any peer with only negative conditions")),
+                })
             }
             (PeerClass::Ipv4, ..) => end.ip().or(self.subject().ip()).map_or(UNKNOWN_PEER, |ip| ip.is_ipv4().into()),
             (_, WireEnd::Unknown { namespace: None, .. }, _) => UNKNOWN_PEER,
@@ -266,6 +277,7 @@ impl<'v> SideView<'v> {
         };
         has_address.and(|| match end.ip().filter(|ip| is_real(*ip)) {
             Some(ip) => range.contains(&ip).into(),
+            None if self.match_class(PeerClass::Pod, end) == RuleMatch::Yes && !can_have_pods(range) => RuleMatch::No,
             None if range.prefix_len() > 0 => UNKNOWN_PEER,
             None if range.addr().is_ipv4() => self.match_class(PeerClass::Ipv4, end),
             None => self.match_class(PeerClass::Ipv4, end).negate(),
@@ -304,6 +316,14 @@ impl<'v> SideView<'v> {
                 && (!needs_port || target == self.connection.port)
         }))
     }
+}
+
+/// Returns whether a pod whose address is unknown may be in a range. Its IPv4 address is assumed not to be public.
+fn can_have_pods(range: IpNet) -> bool {
+    let private = [(10, 0, 8), (100, 64, 10), (172, 16, 12), (192, 168, 16), (198, 18, 15), (240, 0, 4)];
+    let mut private =
+        private.into_iter().map(|(first, second, bits)| IpNet::new_assert([first, second, 0, 0].into(), bits));
+    range.addr().is_ipv6() || private.any(|own| own.contains(&range) || range.contains(&own))
 }
 
 /// Returns whether an address is more than a placeholder.
@@ -348,18 +368,21 @@ fn match_block(cidr: IpNet, except: &[IpNet], end: &WireEnd) -> RuleMatch {
 }
 
 fn match_pods(
-    index: &Index,
+    view: &SideView<'_>,
     policy: &NetworkPolicy,
     namespaces: Option<&LabelSelector>,
     pods: &LabelSelector,
-    end: &WireEnd,
 ) -> RuleMatch {
+    let (index, end) = (view.index, view.peer);
     let match_scope = |name: &Name| match namespaces {
         None => (*name == policy.key.namespace).into(),
         Some(selector) => match_namespace(index, selector, name),
     };
     match end {
-        WireEnd::Pod(pod, _) => RuleMatch::from(pods.selects(&pod.labels)).and(|| match_scope(&pod.key.namespace)),
+        WireEnd::Pod(pod, _) => {
+            RuleMatch::from(pods.selects(&pod.labels) || view.is_cilium && selects_visible(index, pods, pod))
+                .and(|| match_scope(&pod.key.namespace))
+        }
         WireEnd::Unknown { namespace: Some(name), .. } if pods.is_empty() => match_scope(name),
         WireEnd::Unknown { namespace: Some(name), .. } => match_scope(name).and(|| UNKNOWN_PEER),
         WireEnd::Unknown { namespace: None, .. } => UNKNOWN_PEER,

@@ -69,14 +69,18 @@ fn add_peers(peer: &SpecValue<'_>, peers: &mut Vec<NetworkPeer>) {
     if !labels.is_empty()
         && labels.iter().all(|own| matches!(own.operator, LabelOperator::NotIn | LabelOperator::DoesNotExist))
     {
-        add(PeerCondition::Is(PeerClass::NoPodForCilium));
+        add(PeerCondition::Is(PeerClass::AnyForCilium));
     }
     networks.items().filter_map(|range| range.range()).map(PeerCondition::Range).for_each(&mut add);
     if nodes.is_set() {
-        add(if nodes.selector().is_empty() { any_node() } else { doubt_within(any_node(), "the labels of nodes") });
+        add(if nodes.selector().is_empty() {
+            any_node()
+        } else {
+            doubt_within(any_node(), "the labels of nodes", &nodes)
+        });
     }
-    if names.has_items() {
-        add(doubt_within(PeerCondition::Is(PeerClass::World), "the addresses behind domainNames"));
+    for name in names.items() {
+        add(doubt_within(PeerCondition::Is(PeerClass::World), "the addresses behind domainNames", &name));
     }
     peer.require(peers.get(earlier), "selects nothing");
 }

@@ -31,9 +31,10 @@ const END_FIELDS: [&str; 9] = [
     "serviceAccounts",
 ];
 
-/// `is_stored` is set for an object of the group `crd.projectcalico.org`, to which no API applies defaults.
-pub(super) fn lower_spec(spec: &SpecValue<'_>, is_stored: bool, policy: &mut NetworkPolicy) {
-    let [tier, order, types, ingress, egress, pods, namespaces, accounts, untracked, early, _] = spec.fields([
+/// `is_stored` is set for an object of the group `crd.projectcalico.org`, to which no API applies defaults. Returns
+/// whether the policy is meant for nodes too.
+pub(super) fn lower_spec(spec: &SpecValue<'_>, is_stored: bool, policy: &mut NetworkPolicy) -> bool {
+    let [tier, order, types, ingress, egress, pods, namespaces, accounts, untracked, early, forwarded] = spec.fields([
         "tier",
         "order",
         "types",
@@ -48,7 +49,8 @@ pub(super) fn lower_spec(spec: &SpecValue<'_>, is_stored: bool, policy: &mut Net
     ]);
     // Such a policy applies only to the interfaces of nodes.
     if untracked.switch() == Some(true) || early.switch() == Some(true) {
-        return set_subject(policy, vec![PeerCondition::NEVER]);
+        set_subject(policy, vec![PeerCondition::NEVER]);
+        return true;
     }
     if !matches!(tier.text(), "" | "default") {
         policy.terms.tier = PolicyTier::Named(to_name(tier.text()));
@@ -65,6 +67,7 @@ pub(super) fn lower_spec(spec: &SpecValue<'_>, is_stored: bool, policy: &mut Net
     };
     (policy.ingress, policy.egress) =
         (applies[0].then(|| lower(ingress, true)), applies[1].then(|| lower(egress, false)));
+    forwarded.switch() == Some(true)
 }
 
 fn read_selector(selector: &SpecValue<'_>, owner: LabelOwner) -> Vec<PeerCondition> {
@@ -105,7 +108,10 @@ fn lower_rule(rule: &SpecValue<'_>, is_ingress: bool, home: &str) -> Option<Netw
     let (mut conditions, own) = (lower_end(peer, home), lower_end(own, home));
     conditions.extend((!own.is_empty()).then(|| PeerCondition::Subject(Box::new(All(own)))));
     if source[..2].iter().any(SpecValue::has_items) {
-        conditions.push(PeerCondition::Unknown("the client's port".into()));
+        conditions.push(PeerCondition::Unknown(
+            "the client's port".into(),
+            source[0].digest().wrapping_sub(source[1].digest()),
+        ));
     }
     conditions
         .extend(lower_ports(&destination[1], &transports).into_iter().map(|port| PeerCondition::Port(port).negate()));
@@ -119,7 +125,8 @@ fn lower_rule(rule: &SpecValue<'_>, is_ingress: bool, home: &str) -> Option<Netw
     if ports.is_empty() && (wanted.is_some() || unwanted.is_some()) {
         ports.extend(transports.iter().map(|&transport| NetworkPort { transport, ports: PortSelection::All }));
     }
-    let inspection = (http.is_set() && action == RuleAction::Allow).then(|| Box::new(Inspection::Other("http")));
+    let inspection =
+        (http.is_set() && action == RuleAction::Allow).then(|| Box::new(Inspection::Other("http", http.digest())));
     let peers = Vec::from_iter((!conditions.is_empty()).then(|| NetworkPeer::Matching(All(conditions))));
     Some(NetworkRule { peers, ports, terms: RuleTerms { action, position: rule.position(), inspection } })
 }
@@ -157,9 +164,7 @@ fn lower_end(end: &[SpecValue<'_>; 9], home: &str) -> Vec<PeerCondition> {
     if !home.is_empty() && !has_namespaces && (has_pods || has_not_pods || has_accounts) {
         all.push(require_namespace(home));
     }
-    if namespaces.text().contains("global(") {
-        all = vec![PeerCondition::Unknown("Calico's GlobalNetworkSets and HostEndpoints".into())];
-    } else if has_accounts {
+    if has_accounts {
         all.push(PeerCondition::Is(PeerClass::Pod));
     } else if has_pods || has_namespaces || !all.is_empty() {
         all = vec![PeerCondition::PodOrSet(all)];

@@ -1,5 +1,6 @@
 //! Parses the selectors of Calico, such as `app == 'db' && !has(canary)`. `&&` binds more tightly than `||`.
 
+use crate::fields::digest;
 use tracer_istio::mesh::facts::{LabelExpression, LabelOperator, LabelOwner, PeerCondition, TextPlace};
 use tracer_istio::mesh::network_policy::NAMESPACE_NAME_LABEL;
 use tracer_istio::net::Name;
@@ -12,13 +13,15 @@ const PLACES: [(&str, TextPlace); 3] =
 
 struct SelectorParser<'t> {
     rest: &'t str,
+    /// A hash of the whole selector.
+    digest: u32,
     /// The object whose labels the selector is about.
     owner: LabelOwner,
 }
 
 /// Returns conditions that must all be met, or `None` for a text that is no selector.
 pub(super) fn parse_selector(text: &str, owner: LabelOwner) -> Option<Vec<PeerCondition>> {
-    let mut parser = SelectorParser { rest: text.trim_matches(is_space), owner };
+    let mut parser = SelectorParser { rest: text.trim_matches(is_space), digest: digest(text), owner };
     if parser.rest.is_empty() {
         return Some(Vec::new());
     }
@@ -84,12 +87,10 @@ impl SelectorParser<'_> {
         let key = self.parse_key()?;
         if let Some((_, place)) = PLACES.iter().find(|(words, _)| self.skip(words)) {
             let part = self.parse_value()?;
-            return Some(
-                self.find_owner(&key).map_or_else(
-                    || doubt_label(&key),
-                    |(owner, key)| PeerCondition::LabelPart(owner, key, *place, part),
-                ),
-            );
+            return Some(self.find_owner(&key).map_or_else(
+                || self.doubt_label(&key),
+                |(owner, key)| PeerCondition::LabelPart(owner, key, *place, part),
+            ));
         }
         let (operator, values) = match () {
             () if self.skip("==") => (LabelOperator::In, vec![self.parse_value()?]),
@@ -129,7 +130,7 @@ impl SelectorParser<'_> {
     fn test_label(&self, key: &Name, operator: LabelOperator, values: Vec<Name>) -> PeerCondition {
         match self.find_owner(key) {
             Some((owner, key)) => PeerCondition::Label(owner, LabelExpression { key, operator, values }),
-            None if *key != "projectcalico.org/orchestrator" => doubt_label(key),
+            None if *key != "projectcalico.org/orchestrator" => self.doubt_label(key),
             // Every pod has the value `k8s`.
             None if values.iter().any(|value| *value == "k8s") == (operator == LabelOperator::In) => {
                 PeerCondition::ALWAYS
@@ -156,8 +157,8 @@ impl SelectorParser<'_> {
             _ => Some((owner, if *key == name { key.clone() } else { name.into() })),
         }
     }
-}
 
-fn doubt_label(key: &str) -> PeerCondition {
-    PeerCondition::Unknown(format!("the label {key} of ServiceAccounts").into())
+    fn doubt_label(&self, key: &str) -> PeerCondition {
+        PeerCondition::Unknown(format!("the label {key} of ServiceAccounts").into(), self.digest)
+    }
 }

@@ -3,6 +3,7 @@
 
 use super::spec_value::SpecValue;
 use super::{TRANSPORTS, any_node, doubt_within, require_namespace, select_pods, set_subject};
+use crate::fields::digest;
 use crate::lower::values::to_name;
 use tracer_istio::mesh::facts::{
     Inspection, LabelExpression, LabelOperator, LabelOwner, NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule,
@@ -95,7 +96,9 @@ fn lower_label(label: LabelExpression) -> PeerCondition {
             return match find_entity(key).filter(|_| source == "reserved") {
                 Some(entity) if matches!(label.operator, LabelOperator::In | LabelOperator::Exists) => entity,
                 Some(entity) => entity.negate(),
-                None => PeerCondition::Unknown(format!("the label {}", label.key).into()),
+                None => {
+                    PeerCondition::Unknown(format!("the label {}", label.key).into(), digest(&format!("{label:?}")))
+                }
             };
         }
     };
@@ -116,14 +119,14 @@ fn find_entity(name: &str) -> Option<PeerCondition> {
         "host" => Is(PeerClass::OwnNode),
         "remote-node" => Is(PeerClass::OtherNode),
         "kube-apiserver" => Is(PeerClass::ApiServer),
-        "ingress" => doubt_within(WORLD, "the way through Cilium's own ingress"),
+        "ingress" => All(vec![WORLD, PeerCondition::Unknown("the way through Cilium's own ingress".into(), 0)]),
         "health" | "init" | "none" | "unmanaged" => PeerCondition::NEVER,
         _ => return None,
     })
 }
 
 fn in_other_cluster() -> PeerCondition {
-    doubt_within(WORLD, "the pods of other clusters")
+    PeerCondition::All(vec![WORLD, PeerCondition::Unknown("the pods of other clusters".into(), 0)])
 }
 
 fn add_rules(rule: &SpecValue<'_>, fields: &RuleFields, action: RuleAction, home: &str, rules: &mut Vec<NetworkRule>) {
@@ -143,7 +146,7 @@ fn add_rules(rule: &SpecValue<'_>, fields: &RuleFields, action: RuleAction, home
         return;
     }
     let [mode] = authentication.fields(["mode"]);
-    let of_rule = (!matches!(mode.text(), "" | "disabled")).then_some(Inspection::Other("authentication"));
+    let of_rule = (!matches!(mode.text(), "" | "disabled")).then(|| Inspection::Other("authentication", mode.digest()));
     let create = |peers, ports, inspection: Option<Inspection>| {
         let terms = RuleTerms { action, position: rule.position(), inspection: inspection.map(Box::new) };
         NetworkRule { peers, ports, terms }
@@ -154,6 +157,7 @@ fn add_rules(rule: &SpecValue<'_>, fields: &RuleFields, action: RuleAction, home
             (ports, None) => plain.extend(ports),
             (_, Some(_)) if action == RuleAction::Deny => item.report("has more than ports, unlike a denial"),
             (_, Some(_)) if rules.len() >= limit => item.report("is one of too many items with rules"),
+            (ports, Some(Inspection::Http { admits_all: true, .. })) if of_rule.is_some() => plain.extend(ports),
             (ports, inspection) => rules.extend((!ports.is_empty()).then(|| create(peers.clone(), ports, inspection))),
         }
     }
@@ -184,7 +188,7 @@ fn lower_peers(lists: &[SpecValue<'_>; 8], action: RuleAction, home: &str) -> Ve
     for set in sets.items() {
         let [cidr, except, group, selector] = set.fields(["cidr", "except", "cidrGroupRef", "cidrGroupSelector"]);
         if group.is_set() || selector.is_set() {
-            peers.push(NetworkPeer::Matching(doubt_within(WORLD, "a CiliumCIDRGroup")));
+            peers.push(NetworkPeer::Matching(doubt_within(WORLD, "a CiliumCIDRGroup", &set)));
         } else if let Some(cidr) = cidr.range() {
             let read =
                 |hole: SpecValue<'_>| hole.require(hole.range().filter(|own| cidr.contains(own)), "is not within cidr");
@@ -197,12 +201,12 @@ fn lower_peers(lists: &[SpecValue<'_>; 8], action: RuleAction, home: &str) -> Ve
         .filter_map(|name| name.require(find_entity(name.text()), "is an unknown entity"))
         .for_each(&mut add);
     services.items().map(|service| lower_service(&service, action)).for_each(&mut add);
-    if nodes.has_items() {
-        add(doubt_within(any_node(), "the labels of nodes"));
+    for selector in nodes.items() {
+        add(doubt_within(any_node(), "the labels of nodes", &selector));
     }
     for (list, what) in [(groups, "the groups of a cloud"), (names, "the addresses behind toFQDNs")] {
-        if list.has_items() {
-            add(doubt_within(WORLD, what));
+        for item in list.items() {
+            add(doubt_within(WORLD, what, &item));
         }
     }
     peers
@@ -214,12 +218,16 @@ fn lower_service(service: &SpecValue<'_>, action: RuleAction) -> PeerCondition {
         (named.fields(["serviceName", "namespace"]), selected.fields(["selector", "namespace"]));
     match scope.text() {
         // Cilium resolves Services only in the rules that admit.
-        _ if action == RuleAction::Deny => PeerCondition::Unknown("the effect of toServices in a denial".into()),
+        _ if action == RuleAction::Deny => {
+            PeerCondition::Unknown("the effect of toServices in a denial".into(), service.digest())
+        }
         _ if !selected.is_set() => {
             PeerCondition::SelectedBy(ObjectKey { namespace: to_name(namespace.text()), name: to_name(name.text()) })
         }
-        "" => PeerCondition::Unknown("the labels of Services".into()),
-        scope => doubt_within(PeerCondition::Any(vec![require_namespace(scope), WORLD]), "the labels of Services"),
+        "" => PeerCondition::Unknown("the labels of Services".into(), service.digest()),
+        scope => {
+            doubt_within(PeerCondition::Any(vec![require_namespace(scope), WORLD]), "the labels of Services", service)
+        }
     }
 }
 
@@ -246,7 +254,10 @@ fn lower_ports(item: &SpecValue<'_>) -> (Vec<NetworkPort>, Option<Inspection>) {
         };
         all.extend(transports.iter().filter_map(|&transport| Some(NetworkPort { transport, ports: ports.clone()? })));
     }
-    let other = others.iter().position(SpecValue::is_set).map(|position| Inspection::Other(FIELDS[2 + position]));
+    let other = others
+        .iter()
+        .position(SpecValue::is_set)
+        .map(|position| Inspection::Other(FIELDS[2 + position], item.digest()));
     let inspection = other.or_else(|| lower_inspection(&rules));
     if matches!(inspection, Some(Inspection::Http { .. })) && all.iter().any(|port| port.transport != TRANSPORTS[0]) {
         ports.report("needs the protocol TCP beside rules.http, or Cilium refuses the policy");
@@ -272,6 +283,6 @@ fn lower_inspection(rules: &SpecValue<'_>) -> Option<Inspection> {
     others
         .iter()
         .any(SpecValue::is_set)
-        .then_some(Inspection::Other("rules"))
+        .then(|| Inspection::Other("rules", rules.digest()))
         .or(is_filter.then_some(Inspection::Dns(patterns)))
 }

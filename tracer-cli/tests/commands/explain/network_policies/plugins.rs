@@ -121,6 +121,9 @@ fn the_settings_of_cilium_change_what_policies_decide() {
     ] {
         check(&(config(data) + policy), "shop/audit", DB, expected);
     }
+    let unlisted = policy("shop/p", "policyTypes: [Ingress], egress: [{ports: [{port: 1}]}]");
+    check(&unlisted, WEB, WORLD, Admits);
+    check(&(config("") + &unlisted), WEB, WORLD, Denies("shop/p"));
     check(&config("enable-policy: always").replace("kube-system", "shop"), WEB, DB, Admits);
 }
 
