@@ -441,7 +441,13 @@ fn assume_gateways(index: &Index, workloads: &[Value], report: &mut AnalysisRepo
 /// Adds the node of the API server. Returns the manifests of the assumed clients.
 fn add_outside_clients(index: &mut Index) -> [Value; 2] {
     let (addresses, pod_cidrs) = ([API_SERVER_ADDRESS].into_iter().collect(), [].into_iter().collect());
-    let node = Fact::Node(Node { name: "assumed-control-plane".into(), addresses, pod_cidrs, kubelet_minor: None });
+    let node = Fact::Node(Node {
+        name: "assumed-control-plane".into(),
+        addresses,
+        pod_cidrs,
+        kubelet_minor: None,
+        locality: None,
+    });
     let namespace = Fact::Namespace(Namespace { name: STAND_IN_NAMESPACE.into(), labels: Labels::default() });
     for fact in [node, namespace] {
         index.apply(NOW, &Delta::Upsert(Box::new(fact)));

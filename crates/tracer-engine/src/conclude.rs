@@ -2,7 +2,7 @@
 //! it, and every record with a verdict passes through this list.
 
 use crate::classify::{Classification, Classifier, Decision};
-use crate::failure::FailureTracker;
+use crate::failure::{FailureTracker, name_far_end};
 use crate::flow::{FlowTable, FlowView, LegKey, ReportedVerdict};
 use crate::network_policy::{self, PolicyJudge};
 use crate::noise::{StrayClients, mark_optional_name};
@@ -93,6 +93,8 @@ const STEPS: &[(Step, &[Occasion])] = {
             OnRecord(|pass, record| stale_address::judge(pass.index, pass.classifier.knows_other_nodes(), record)),
             &[Due, Drain, Failure],
         ),
+        // This needs the final reason of a connect that the client's node has seen.
+        (OnRecord(|pass, record| name_far_end(pass.index, record)), &[Due, Drain, Failure]),
         // The other occasions always have a reason, or are no rejection.
         (OnRecord(|pass, record| add_proxy_logs(pass.index, record)), &[Due, Drain, Failure]),
         // A gateway accepts no connection on the other occasions.

@@ -18,11 +18,22 @@ pub fn explain_flow(index: &Index, flow: &FlowRecord) -> Explanation {
     let FlowRecord { client, server, verdict, ended_at, simulation: Simulation { as_of, calls, remaining }, .. } = flow;
     let is_remaining = |outcome: &Outcome| {
         let cause = outcome.causes.first().copied();
+        if verdict.reason == Some(Reason::FromOutsideProxy) {
+            return outcome.reason == Reason::FromOutsideProxy;
+        }
         remaining.iter().any(|known| known.reason == outcome.reason && known.cause == cause)
     };
     let is_denied = verdict.reason == Some(Reason::NetworkPolicyDenied);
     let explain = if is_denied { walk::explain } else { walk::explain_mesh };
     let mut found: Vec<_> = calls.iter().map(|call| (call, explain(index, call, *as_of))).collect();
+    // Only a prediction takes the mesh certificate for granted that this flow has shown.
+    if verdict.reason == Some(Reason::FromOutsideProxy) {
+        for (call, outcomes) in &mut found {
+            let mut call = (*call).clone();
+            call.circumstances.any_request = true;
+            *outcomes = explain(index, &call, *as_of);
+        }
+    }
     let has_remaining = found.iter().any(|(_, outcomes)| outcomes.iter().any(is_remaining));
     if has_remaining {
         for (_, outcomes) in &mut found {
@@ -100,6 +111,7 @@ fn describe_deviation(reason: Reason) -> Option<&'static str> {
         Reason::AppNotListening => "the application does not listen on the port",
         Reason::AuthorizationDenied | Reason::AmbientPolicyDenied => "a policy denies the call",
         Reason::TokenRefused => "a RequestAuthentication rejects the token",
+        Reason::FromOutsideProxy => "the client is a proxy with a mesh certificate",
         Reason::AppMtls => "the client uses TLS with its own mesh certificate",
         Reason::TlsWithoutMeshCertificate => "the client uses TLS without a mesh certificate",
         Reason::NoPayload => "neither side sends a payload",

@@ -13,6 +13,7 @@ mod configuration;
 mod connects;
 mod cut_answer;
 mod cuts;
+mod far_end;
 mod finding;
 mod first_request;
 mod gateway;
@@ -32,6 +33,8 @@ mod sign;
 mod unread_reply;
 mod unrecognized;
 mod unseen_hop;
+
+pub(crate) use far_end::name_far_end;
 
 use crate::classify::Classification;
 use crate::flow::{FlowTable, FlowView, SocketRole, SocketView};

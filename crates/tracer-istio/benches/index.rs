@@ -121,6 +121,7 @@ fn node(number: u32) -> Fact {
         addresses: [IpAddr::from(Ipv4Addr::new(172, 16, (number >> 8) as u8, number as u8))].into_iter().collect(),
         pod_cidrs: [pod_cidr.parse().expect("a range")].into_iter().collect(),
         kubelet_minor: None,
+        locality: None,
     })
 }
 

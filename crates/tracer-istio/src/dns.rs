@@ -26,6 +26,17 @@ pub struct NameDiagnosis {
 ///
 /// This compares the name with all Services, so keep the result for a while.
 pub fn diagnose_name(index: &Index, name: &str, namespace: Option<&Name>) -> NameDiagnosis {
+    let mut diagnosis = diagnose_in_cluster(index, name, namespace);
+    if matches!(diagnosis.cause, Some(Cause::ServiceMissing | Cause::PodNameMissing | Cause::NoReadyPod))
+        && index.may_span_clusters()
+        && let Some(clause) = resolve(index, name, namespace.map(Name::as_str)).describe_other_clusters(index)
+    {
+        diagnosis.details.extend([" Istio is set up for several clusters, but ", clause, "."]);
+    }
+    diagnosis
+}
+
+fn diagnose_in_cluster(index: &Index, name: &str, namespace: Option<&Name>) -> NameDiagnosis {
     let found = |cause, details: String| NameDiagnosis { cause: Some(cause), service: None, details };
     if !index.is_synced(Kind::Service) || !index.is_synced(Kind::Namespace) {
         return NameDiagnosis::default();

@@ -96,7 +96,9 @@ pub fn find_entries(index: &Index, host: &str, port: u16, as_of: Ktime) -> Vec<G
         let servers = find_servers(&scope, &targets);
         let is_routed = listener.choose_chain(Some(host)).is_some_and(|chain| match &chain.filter {
             ChainFilter::Http(servers) => find_gateway_host(&scope, servers, host).is_some(),
-            ChainFilter::Stream(_) | ChainFilter::Unsimulated => chain.server.has_host(host),
+            ChainFilter::Stream(_) | ChainFilter::AutoPassthrough | ChainFilter::Unsimulated => {
+                chain.server.has_host(host)
+            }
         });
         let signs = [
             (is_routed, Closeness::Route),

@@ -449,17 +449,18 @@ impl Effect {
 /// Hashes the addresses to which the outcomes lead. The order of the outcomes does not change the hash.
 fn hash_destinations(outcomes: &[Outcome]) -> u64 {
     let mut addresses: Vec<Endpoint> = Vec::new();
+    let mut has_unknown = false;
     let onward = outcomes.iter().flat_map(|outcome| &outcome.gateways).filter_map(|passage| passage.hop.as_ref());
     for hop in outcomes.iter().filter_map(|outcome| outcome.path.hop.as_ref()).chain(onward) {
         match &hop.to {
             HopTarget::OriginalDst(address) => addresses.push(*address),
             HopTarget::OneOf(endpoints) => addresses.extend(endpoints),
-            HopTarget::Unknown => {}
+            HopTarget::Unknown => has_unknown = true,
         }
     }
     addresses.sort_unstable();
     addresses.dedup();
-    hash(&addresses)
+    hash(&(addresses, has_unknown))
 }
 
 /// Hashes the parts of the outcomes that [`Effect::between`] compares, such as the reason, the security and the

@@ -207,6 +207,7 @@ fn add_pods(
             addresses: ip.iter().copied().collect(),
             pod_cidrs: [].into_iter().collect(),
             kubelet_minor: None,
+            locality: None,
         };
         index.apply(at, &Delta::Upsert(Box::new(Fact::Node(node))));
     }

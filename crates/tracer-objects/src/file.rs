@@ -408,7 +408,8 @@ impl<'r> FactsReader<'r> {
                 if *entry.get() != object {
                     let ObjectRef { kind, namespace, name } = entry.key();
                     let places = [earlier, place].map(|(file, line)| format!("{}:{line}", self.files[file]));
-                    let duplicate = Duplicate::new(kind.api_name(), namespace, name, places);
+                    let duplicate =
+                        Duplicate::new(kind.api_name(), namespace, name, places).compare_clusters(entry.get(), &object);
                     self.report.remarks.push(FactsRemark::Duplicate(duplicate));
                 }
                 entry.insert(object);

@@ -210,7 +210,7 @@ impl SpreadAnswer {
         let mut answer = ExplainAnswer::new(&explanation);
         answer.conclude(&coverage);
         answer.from.ip.take_if(|ip| *ip == OUTSIDE_CLIENT);
-        "No gateway that mesh-tracer simulates serves this host, so the call's way is unknown."
+        "No gateway or pod that mesh-tracer simulates serves this host, so the call's way is unknown."
             .clone_into(&mut answer.explanation);
         answer.remedy = answer.gaps.first().map(|gap| format!("Close the gap: {}.", gap.remedy)).unwrap_or_default();
         Self { answer, coverage, others: None }

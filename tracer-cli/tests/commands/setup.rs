@@ -1,6 +1,7 @@
 //! Tests the answers for Istio as people install it. The objects are added to a mesh of the lab. The expected values
 //! are model-labelled.
 
+mod clusters;
 mod control_plane;
 mod impact;
 mod workloads;

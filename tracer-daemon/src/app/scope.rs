@@ -260,6 +260,7 @@ mod tests {
             addresses: [].into_iter().collect(),
             pod_cidrs,
             kubelet_minor: None,
+            locality: None,
         })))
     }
 

@@ -33,7 +33,13 @@ impl SimulatedNode {
         let mut lab = loads::lab();
         let (addresses, pod_cidrs) =
             ([ip("192.0.2.2")].into_iter().collect(), ["10.245.0.0/16".parse().unwrap()].into_iter().collect());
-        lab.cluster.facts.push(Fact::Node(Node { name: "node-2".into(), addresses, pod_cidrs, kubelet_minor: None }));
+        lab.cluster.facts.push(Fact::Node(Node {
+            name: "node-2".into(),
+            addresses,
+            pod_cidrs,
+            kubelet_minor: None,
+            locality: None,
+        }));
         let mut node =
             Self { pipeline: Pipeline::new(), lab, pool: Vec::new(), cgroups: BTreeMap::new(), pods: 0, jobs: 0 };
         for delta in node.lab.cluster.deltas() {

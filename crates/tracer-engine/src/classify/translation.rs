@@ -12,7 +12,7 @@ use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::mesh::xds::cluster::ClusterSni;
 use tracer_istio::net::{Ktime, Name};
 use tracer_istio::verdict::naming::require_known_endpoints;
-use tracer_istio::verdict::{Cause, Verdict};
+use tracer_istio::verdict::{Cause, Reason, Verdict};
 
 const MAX_FORWARDERS: usize = 4096;
 /// How long an address counts as a forwarder's after the last sign of it.
@@ -30,6 +30,8 @@ pub(super) struct Translations {
 /// A translation that may have hidden the real client or server of one flow.
 #[derive(Clone, Debug)]
 pub(super) enum Translation {
+    /// The client is a proxy of the mesh: its ClientHello names an Envoy cluster.
+    OutsideProxy,
     /// Proxies of the mesh connect from the client's address.
     KnownForwarder,
     /// The client's address is that of another node.
@@ -82,6 +84,7 @@ impl Translations {
                 self.forwarders.clear();
             }
             self.forwarders.insert(client, as_of);
+            return Some(Translation::OutsideProxy);
         }
         if self.forwarders.get(&client).is_some_and(is_recent) {
             return Some(Translation::KnownForwarder);
@@ -115,13 +118,20 @@ impl Translation {
         for candidate in &mut verdict.candidates {
             candidate.cause.take_if(|cause| *cause == Cause::SourceNotInMesh);
         }
-        require_known_endpoints(verdict, matches!(self, Self::KnownForwarder))
+        if matches!(self, Self::OutsideProxy) {
+            let reasons = verdict.reason.iter_mut().chain(verdict.candidates.iter_mut().map(|own| &mut own.reason));
+            for reason in reasons.filter(|own| **own == Reason::AppMtls) {
+                *reason = Reason::FromOutsideProxy;
+            }
+            verdict.class = verdict.reason.map_or(verdict.class, Reason::class);
+        }
+        require_known_endpoints(verdict, matches!(self, Self::OutsideProxy | Self::KnownForwarder))
     }
 
     /// Returns the line for the record, if the translation matters to this verdict.
     pub(super) fn describe(&self, verdict: &Verdict) -> Option<EvidenceLine> {
         let (kind, text) = match self {
-            Self::KnownForwarder => (
+            Self::OutsideProxy | Self::KnownForwarder => (
                 EvidenceKind::Masqueraded,
                 "the client is unknown: proxies of the mesh connect from this address, so it belongs to a node that \
                  masquerades pods, a gateway or another cluster"

@@ -6,7 +6,7 @@ use super::configuration::by_configuration;
 use super::finding::Finding;
 use super::lifecycle::{self, lost_istiod, out_of_date};
 use super::sign::Sign;
-use super::{added_tls, network};
+use super::{added_tls, far_end, network};
 use crate::flow::Side;
 use crate::record::{EvidenceKind, EvidenceLine, Failure, FlowRecord, LegKind};
 use crate::socket::{AnswerError, ConnectError, ConntrackFull, ResponseBody};
@@ -56,7 +56,9 @@ pub(super) fn refused_by_app(case: &Case<'_>, local: Option<Related<'_>>) -> Fin
 
 /// Explains a failure by a TLS handshake of the client's proxy that failed during the request.
 pub(super) fn by_handshake(case: &Case<'_>) -> Option<Finding> {
-    added_tls::explain_unanswered(case).or_else(|| by_mesh_handshake(case))
+    added_tls::explain_unanswered(case)
+        .or_else(|| by_mesh_handshake(case))
+        .or_else(|| far_end::by_east_west_gateway(case))
 }
 
 fn by_mesh_handshake(case: &Case<'_>) -> Option<Finding> {

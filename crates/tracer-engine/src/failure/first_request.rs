@@ -259,9 +259,15 @@ fn is_by_phrase(result: &Classification, judgement: &Judgement) -> bool {
 
 /// Returns whether the finding knows more than the classifier.
 fn replaces(result: &Classification, seen: &Sighting, finding: &Finding, is_open: bool) -> bool {
-    let is_deeper =
-        matches!(finding.reason, Some(Reason::ServerTerminating | Reason::ServerCrashed | Reason::MeshHandshakeFailed))
-            || finding.cause == Some(Cause::ProxyOutOfDate);
+    let is_deeper = matches!(
+        finding.reason,
+        Some(
+            Reason::ServerTerminating
+                | Reason::ServerCrashed
+                | Reason::MeshHandshakeFailed
+                | Reason::GatewayHandshakeFailed
+        )
+    ) || finding.cause == Some(Cause::ProxyOutOfDate);
     let verdict = &result.verdict;
     if seen.sign == Sign::HandshakeFailed {
         // A client also gives up if the server has another identity than it expects.

@@ -9,6 +9,7 @@ use std::collections::{HashMap, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 use tracer_istio::mesh::facts::{Delta, Fact, Kind, ObjectKey};
+use tracer_istio::mesh::xds::cluster::ClusterSni;
 use tracer_istio::net::{Ktime, Name};
 use tracer_istio::verdict::{Basis, Cause, Class, Reason};
 
@@ -105,6 +106,10 @@ impl StrayClients {
     /// Returns whether the client is a stray one, or `None` if the question does not arise.
     fn add_call(&mut self, record: &FlowRecord) -> Option<bool> {
         let visit = record.gateway.as_deref().filter(|_| record.traffic == Traffic::App)?;
+        // The client of an east-west gateway is a proxy of the mesh.
+        if !visit.backends.is_empty() && visit.host.as_deref().and_then(ClusterSni::parse).is_some() {
+            return None;
+        }
         let fault = find_client_fault(record);
         let has_worked = record.verdict.reason == Some(Reason::ToGateway)
             && record.verdict.basis == Basis::Observed

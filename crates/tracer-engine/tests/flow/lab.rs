@@ -177,6 +177,7 @@ impl Lab {
             addresses: SmallVec::new(),
             pod_cidrs,
             kubelet_minor: None,
+            locality: None,
         }));
         let mut engine = Engine::on_demand(EngineConfig::default(), OWN_NODE.into());
         for delta in cluster.deltas() {
@@ -380,6 +381,7 @@ impl Cluster {
             addresses: [ip("192.0.2.1")].into_iter().collect(),
             pod_cidrs: smallvec::smallvec!["10.244.1.0/24".parse().expect("a CIDR")],
             kubelet_minor: None,
+            locality: None,
         }));
         cluster
     }

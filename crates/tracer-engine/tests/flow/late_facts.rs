@@ -212,8 +212,13 @@ fn forgets_an_ended_pod_after_five_minutes() {
 /// appears on the API server at `time`, with the address `ADDRESS`.
 fn run_on_demand(lab: &Lab, known: &[Delta], new_pod: Option<(Ktime, &str)>) -> (Engine, Vec<Record>) {
     let pod_cidrs = ["10.244.1.24/29".parse().expect("a range")].into_iter().collect();
-    let node =
-        Fact::Node(Node { name: pod(OLD).node, addresses: [].into_iter().collect(), pod_cidrs, kubelet_minor: None });
+    let node = Fact::Node(Node {
+        name: pod(OLD).node,
+        addresses: [].into_iter().collect(),
+        pod_cidrs,
+        kubelet_minor: None,
+        locality: None,
+    });
     let mut engine = lab.engine_on_demand(&[CLIENT]);
     for delta in [&[Delta::Upsert(Box::new(node))], known].concat() {
         let at = if matches!(delta, Delta::Remove(..)) { Ktime(100) } else { Ktime(2) };
@@ -282,6 +287,7 @@ fn only_the_first_failed_call_to_an_address_without_a_pod_waits_for_a_lookup() {
         addresses: [].into_iter().collect(),
         pod_cidrs: [].into_iter().collect(),
         kubelet_minor: None,
+        locality: None,
     };
     engine
         .handle(Input::Facts { at: Ktime(2), delta: Delta::Upsert(Box::new(Fact::Node(without_cidrs))) }, &mut |_| {});

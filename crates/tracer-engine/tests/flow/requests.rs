@@ -3,6 +3,7 @@
 
 mod announced;
 mod changes;
+mod clusters;
 mod cut_answers;
 mod first;
 mod grpc;

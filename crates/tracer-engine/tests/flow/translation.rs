@@ -27,6 +27,7 @@ fn lab() -> Lab {
         addresses,
         pod_cidrs: smallvec::smallvec![],
         kubelet_minor: None,
+        locality: None,
     }));
     Lab::new(cluster)
 }
@@ -61,13 +62,9 @@ fn the_client_behind_a_masquerading_address_is_unknown() {
     let records = arrive(&[(OUTSIDE, &Payload::Other), (OUTSIDE, &hello), (OUTSIDE, &Payload::Other)]);
     let [before, by_proxy, after] = flows(&records)[..] else { panic!("{records:#?}") };
     assert_eq!((before.verdict.cause(), has(before, EvidenceKind::Masqueraded)), (Some(Cause::SourceNotInMesh), false));
-    for flow in [by_proxy, after] {
-        assert_eq!(
-            (flow.verdict.class, has(flow, EvidenceKind::Masqueraded)),
-            (Class::Undetermined, true),
-            "{flow:#?}"
-        );
-    }
+    assert_eq!((by_proxy.verdict.class, by_proxy.verdict.reason), (Class::MeshRouted, Some(Reason::FromOutsideProxy)));
+    assert_eq!(after.verdict.class, Class::Undetermined, "{after:#?}");
+    assert!(has(by_proxy, EvidenceKind::Masqueraded) && has(after, EvidenceKind::Masqueraded));
 }
 
 #[test]

@@ -4,6 +4,7 @@
 mod ambient;
 mod backends;
 mod changes;
+mod clusters;
 mod denials;
 mod gateways;
 mod plaintext;
@@ -72,6 +73,9 @@ pub(super) fn describe_case(
     }
     if matches!(cause, Some(C::SocketLoadBalancing | C::PolicyHttpRule)) {
         return CaseTexts::default();
+    }
+    if let Some(texts) = clusters::describe(index, rejected) {
+        return texts;
     }
     if reason == R::NetworkPolicyDenied {
         let (explanation, remedy) = super::network_policy::describe_plugin_denial(index, call, as_of).unzip();

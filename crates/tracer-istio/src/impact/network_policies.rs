@@ -1,5 +1,6 @@
 //! Finds NetworkPolicies that deny by default in a namespace, and keep its known calls working.
 
+use super::SentBytes;
 use crate::fix::ObjectChange;
 use crate::fix::network_policy::{
     WorkloadSelector, find_intended_connections, find_policy_key, select_label, select_namespace,
@@ -13,7 +14,8 @@ use crate::mesh::network_policy::{
     Lifeline, SideCheck, WireConnection, WireEnd, XDS_PORT, find_lifelines, has_dns_cache,
 };
 use crate::net::{Ktime, Name, PROBE_ADDRESSES};
-use crate::walk::outcome::Call;
+use crate::walk::find_wire_connections;
+use crate::walk::outcome::{Call, ClientBytes, MaybeKnown};
 use ipnet::IpNet;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +33,8 @@ pub struct PolicyPlan {
     pub unsolved: Vec<usize>,
     /// The calls that the policies may deny.
     pub undecided: Vec<usize>,
+    /// The calls that leave the namespace for an address that only a proxy knows, such as one in another cluster.
+    pub to_unknown_address: Vec<usize>,
     /// A sentence for each rule that admits more than a workload or an address.
     pub wide_rules: Vec<String>,
     /// The workloads of the namespace without a known call. They keep only DNS, istiod and their probes.
@@ -57,6 +61,7 @@ pub fn find_policy_plan(index: &mut Index, namespace: &Name, calls: &[&Call], as
     let is_inside = |end: &WireEnd| end.pod().is_some_and(|pod| pod.key.namespace == *namespace && !pod.host_network);
     let connections = calls.iter().enumerate().filter_map(|(position, call)| {
         let mut connections = find_intended_connections(index, call, as_of);
+        connections.extend(find_remote_connections(index, call, as_of));
         connections.retain(|connection| is_inside(&connection.from) || is_inside(&connection.to));
         (!connections.is_empty()).then_some((position, connections))
     });
@@ -81,6 +86,7 @@ pub fn find_policy_plan(index: &mut Index, namespace: &Name, calls: &[&Call], as
     }
     for (position, connections) in connections {
         plan.concerned.push(position);
+        plan.to_unknown_address.extend(connections.iter().any(|own| own.to == WireEnd::Unresolved).then_some(position));
         let checks: Vec<_> = connections.into_iter().map(|connection| connection.check(&trial)).collect();
         let sides = checks.iter().flat_map(|check| &check.sides);
         let mut own = sides.filter(|side| side.pod.key.namespace == *namespace && !side.pod.host_network);
@@ -91,6 +97,18 @@ pub fn find_policy_plan(index: &mut Index, namespace: &Name, calls: &[&Call], as
         }
     }
     plan
+}
+
+/// Returns the connections to other clusters of a call to a Service, if its Host or server name is unknown.
+fn find_remote_connections(index: &Index, call: &Call, as_of: Ktime) -> Vec<WireConnection> {
+    let is_needed = index.may_span_clusters() && !SentBytes::new(&call.sends, None).is_known();
+    let Some(service) = index.address_owner(call.to.ip, as_of).kubernetes_service().filter(|_| is_needed) else {
+        return Vec::new();
+    };
+    let sends = ClientBytes::Http { http2: false, host: MaybeKnown::Known(Some(service.hostname.clone())) };
+    let mut connections = find_wire_connections(index, &Call { sends, ..call.clone() }, as_of);
+    connections.retain(|connection| connection.to == WireEnd::Unresolved);
+    connections
 }
 
 impl PlanBuilder<'_> {

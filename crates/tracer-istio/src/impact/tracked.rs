@@ -1,7 +1,7 @@
 //! Follows one call through a change: its new connections, and a connection that is open when the change arrives.
 
 use super::peers::is_about_peers;
-use super::{CallPrediction, ChangedFacts, ChangedObject, Diversion, Effect, Listener};
+use super::{CallPrediction, ChangedFacts, ChangedObject, Diversion, Effect, Listener, ObjectAction};
 use crate::gap::GapKind;
 use crate::mesh::facts::{Kind, ObjectKey};
 use crate::mesh::index::Index;
@@ -191,6 +191,9 @@ impl TrackedCall {
             doubts.extend(lost_port.map(|(workload, port)| EffectDoubt::UndeclaredPort(workload, port)));
             diversion = after.reach.find_diversion(&before.reach);
         }
+        if matches!(effect, Effect::None | Effect::Reroutes) {
+            doubts.extend(self.find_doubt_at_border(changed, &after).cloned().map(EffectDoubt::Caveat));
+        }
         let simulated = match effect {
             Effect::Unknown => {
                 doubts.push(EffectDoubt::OpenOutcome);
@@ -201,6 +204,22 @@ impl TrackedCall {
         };
         let effect = if doubts.is_empty() { simulated } else { Effect::Unknown };
         CallChange { effect, after, doubts, simulated, diversion, old_route: None }
+    }
+
+    /// Returns a caveat if the change edits network policies whose decision depends on the unknown address or port of
+    /// another cluster. The outcomes can then be equal although the call breaks.
+    fn find_doubt_at_border<'p>(&self, changed: &ChangedFacts<'_>, after: &'p CallPrediction) -> Option<&'p Caveat> {
+        let caveat = after.caveats.iter().find(|caveat| caveat.is_about_other_clusters())?;
+        let CallSource::Pod(client) = &self.call.from else { return None };
+        let is_open = after.caveats.iter().any(is_about_peers)
+            || after.verdict.candidates.iter().any(|own| own.reason == Reason::NetworkPolicyDenied);
+        let may_select_client = |ChangedObject { kind, key, action, .. }: &ChangedObject| {
+            // A further NetworkPolicy only admits more.
+            let may_narrow = matches!(kind, crate::plugin_policy!(Kind))
+                || *kind == Kind::NetworkPolicy && *action != ObjectAction::Created;
+            may_narrow && (key.namespace.is_empty() || key.namespace == client.namespace)
+        };
+        (is_open && changed.touched_objects().any(may_select_client)).then_some(caveat)
     }
 
     /// Removes the doubt about the routes that the requests of an observed connection take at a gateway. The caller

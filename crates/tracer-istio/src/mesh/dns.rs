@@ -250,6 +250,22 @@ impl<'a> From<NameAnswer<'a>> for NameResolution<'a> {
 }
 
 impl NameResolution<'_> {
+    /// Returns a clause about the other clusters of the mesh, if one of them may have the name that this one lacks.
+    pub fn describe_other_clusters(&self, index: &Index) -> Option<&'static str> {
+        match &self.answer {
+            NameAnswer::NoAddress(
+                service,
+                NameFault::NoPods | NameFault::NoSuchPod(_) | NameFault::UnknownHostname(_),
+            ) if service.is_headless() && index.may_have_remote_endpoints(index.mesh_config(None), service, None) => {
+                Some("a pod of another cluster resolves only with Istio's DNS proxy, and only on the client's network")
+            }
+            NameAnswer::NoService(_) | NameAnswer::Unknown if index.may_span_clusters() => Some(
+                "a Service of another cluster resolves only with a copy of it in this one, or with Istio's DNS proxy",
+            ),
+            _ => None,
+        }
+    }
+
     /// Returns a clause with the reason why the name has no address. Returns `None` if it has one, or may have one.
     pub fn describe_failure(&self, index: &Index) -> Option<String> {
         let alias = self.aliases.first().and_then(|service| Some((&service.key, service.alias_of.as_ref()?)));

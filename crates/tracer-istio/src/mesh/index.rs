@@ -8,6 +8,7 @@
 
 mod cgroups;
 mod changes;
+mod clusters;
 mod doubts;
 mod endpoints;
 mod gateway_routes;

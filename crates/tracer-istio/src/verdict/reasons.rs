@@ -214,6 +214,11 @@ reasons! {
         "Nothing: this is the normal route into or out of the mesh."
         log "Gateway: `200 - via_upstream` on `outbound|PORT||SERVICE`, with the pod as upstream host; destination: `200 - via_upstream` on `inbound|PORT||`.",
         confirm [GATEWAYS, "istioctl proxy-config routes CLIENT   # the Service of each host"];
+    FromOutsideProxy = "from-outside-proxy": MeshRouted, Runtime, Observed, alerts [], traits []
+        "A proxy of the mesh connected with mutual TLS from an address that no pod has: from another cluster, a virtual machine, or a node that masquerades pods."
+        "Nothing: this is a normal route through the mesh."
+        log "Destination: `200 - via_upstream` or `0 -` on `inbound|PORT||`, with the client's identity as `%DOWNSTREAM_PEER_URI_SAN%`.",
+        confirm [SERVER_LOG];
     HeadlessTcp = "headless-tcp": OpaqueTcp, Runtime, Predicted, alerts [], traits []
         "A headless Service declares the port, and the proxy forwarded the bytes as TCP to exactly this pod."
         "Nothing; name the port after its protocol only if you need L7 routing."

@@ -13,8 +13,9 @@ use super::{findings, ztunnel_denial};
 use crate::mesh::authorization::{
     self, AccessDecision, AccessDoubt, AccessRequest, ClientIdentity, Denial, HttpAccess,
 };
-use crate::mesh::facts::{AuthorizationPolicy, Enrolment, MeshConfig, MtlsMode, ObjectKey, Pod};
+use crate::mesh::facts::{AuthorizationPolicy, Enrolment, MeshConfig, MtlsMode, ObjectKey, Pod, ServerTlsMode};
 use crate::mesh::gateway::find_gateway_policies;
+use crate::mesh::gateway::server::{find_servers, find_service_targets};
 use crate::mesh::index::AddressOwner;
 use crate::mesh::protocol::ListenerProtocol;
 use crate::mesh::proxy_scope::ProxyScope;
@@ -79,7 +80,8 @@ pub(super) fn check<'a, T: Trace>(
     let first_with_rules = || authentications().find(|policy| !policy.rules.is_empty()).map(|policy| &policy.key);
     // From here on, evaluate the policies only if the pod has a sidecar and the request is known. Otherwise, add a
     // caveat for each policy. An observed flow gets these caveats, because its HTTP request is unknown.
-    if context.call.request.is_none() && !context.call.circumstances.any_request || !has_sidecar {
+    let needs_unknown_peer = || policies.iter().any(|policy| policy.depends_on_peer()) && hides_peer(context, endpoint);
+    if !context.is_predicted() || !has_sidecar || needs_unknown_peer() {
         let doubts = policies.iter().map(|policy| (&policy.key, AccessDoubt::NotEvaluated)).collect();
         let unknown_token = if has_sidecar && is_http { first_with_rules() } else { None };
         return AccessCheck { doubts, unknown_token, ..AccessCheck::default() };
@@ -119,6 +121,18 @@ pub(super) fn check<'a, T: Trace>(
     let guards =
         ProxyGuards { scope: &scope, policies: &policies, authentications: &authentications, caveats: &path.caveats };
     decide(context, &guards, &request, token, !is_http && path.sends == ClientBytes::Nothing)
+}
+
+/// Returns whether the mesh certificate is that of an unknown client: outside the cluster, or before an east-west gateway.
+fn hides_peer(context: &CallContext<'_>, endpoint: &HopEndpoint<'_>) -> bool {
+    let passes_tls = |pod: &Pod| {
+        let scope = ProxyScope::new(context.index, pod, context.as_of);
+        let servers = find_servers(&scope, &find_service_targets(context.index, pod));
+        servers.iter().any(|server| server.tls_mode() == Some(ServerTlsMode::AutoPassthrough))
+    };
+    endpoint.encryption == HopEncryption::MeshTls
+        && endpoint.tls_choice.is_none()
+        && context.source.is_none_or(|pod| pod.is_gateway() && passes_tls(pod))
 }
 
 /// A call as a gateway sees it.

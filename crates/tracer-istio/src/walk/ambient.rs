@@ -79,9 +79,12 @@ pub(super) fn simulate_source<T: Trace>(context: &CallContext<'_>, mut trace: T,
             }
         }
         if upstream.endpoints.is_empty() {
-            hop::end_at_source(context, path, SourceEnd::closed(Reason::NoHealthyUpstream), out);
-        } else {
-            connect(context, path, &upstream, out);
+            hop::end_at_source(context, path.clone(), SourceEnd::closed(Reason::NoHealthyUpstream), out);
+        }
+        let first = out.len();
+        connect(context, path.clone(), &upstream, out);
+        if let Some(service) = service.filter(|service| service.port(context.to.port).is_some()) {
+            hop::remote::add_for_tunnel(context, &path, service, first, out);
         }
     }
 }

@@ -7,7 +7,7 @@ use super::outcome::{
 };
 use crate::gap::GapKind;
 use crate::mesh::extensions::UsedRoutes;
-use crate::mesh::facts::{BackendTlsPolicy, Enrolment, HttpRoute, Pod};
+use crate::mesh::facts::{BackendTlsPolicy, Enrolment, HttpRoute, Labels, Pod};
 use crate::mesh::gateway::ObjectField;
 use crate::mesh::gateway_api::HostRoutes;
 use crate::mesh::index::{AddressOwner, Index};
@@ -179,6 +179,7 @@ pub(super) struct ChosenCluster<'a> {
     pub(super) service: &'a Arc<RegistryService>,
     pub(super) port: &'a RegistryPort,
     pub(super) subset: Option<Name>,
+    pub(super) subset_labels: Option<&'a Labels>,
     /// The SNI that a DestinationRule sets.
     pub(super) sni: Option<Name>,
     pub(super) backend_tls: Option<&'a BackendTlsPolicy>,
@@ -349,6 +350,7 @@ impl<'a> ChosenCluster<'a> {
             port: cluster.port,
             backend_tls: cluster.backend_tls,
             subset: cluster.subset.clone(),
+            subset_labels: cluster.subset_labels(),
             sni: cluster.policy.and_then(|policy| policy.tls).and_then(|tls| tls.sni.clone()),
         }
     }

@@ -1,6 +1,6 @@
 //! Simulates calls whose source is a gateway. The gateway's proxy has already chosen the destination, for a request that
 //! is unknown. The simulation therefore covers only what follows: how the connection is secured, and what
-//! the destination's proxy does with it.
+//! the destination's proxy does with it. The same holds for a proxy outside the cluster.
 
 use super::ambient::is_ambient;
 use super::context::{CallContext, ChosenCluster, HopEndpoint, SourceCapture, SourcePath, Trace, VisibleTarget};
@@ -71,14 +71,40 @@ pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, gateway: &ObjectKey,
     }
 }
 
+/// Predicts a connection that a proxy outside the cluster opens to a pod. Returns `false` for any other call. For an
+/// observed flow, the evidence shows whether the client has a mesh certificate.
+pub(super) fn simulate_outside_proxy<T: Trace>(context: &CallContext<'_>, trace: &T, out: &mut Outcomes) -> bool {
+    let is_to_pod = context.is_predicted() && context.destination_pod().is_some_and(|pod| !pod.is_gateway());
+    let hello = is_to_pod.then(|| parse_certified_hello(context, &context.call.sends)).flatten();
+    let Some(hello) = hello.filter(|own| own.server_name.as_deref().and_then(ClusterSni::parse).is_some()) else {
+        return false;
+    };
+    let mut path =
+        SourcePath::new(context, hello.payloads[0].clone(), trace.clone(), SourceCapture::None(Cause::SourceNotInMesh));
+    path.decisions.delivered_reason = Reason::FromOutsideProxy;
+    let decision = || format!("a proxy of the mesh connects to {}: mesh mTLS", context.to);
+    path.trace.add_step(Component::SourceProxy, decision, || "its server name and its ALPN");
+    let mut endpoints = hop::destination_endpoints(context, context.to, None);
+    for endpoint in &mut endpoints {
+        endpoint.encryption = HopEncryption::MeshTls;
+    }
+    hop::end_at_endpoints(context, &path, VisibleTarget::OriginalDst(context.to), &endpoints, out);
+    true
+}
+
+/// Parses a ClientHello of mesh mTLS, unless the question gives its client no certificate.
+pub(super) fn parse_certified_hello(context: &CallContext<'_>, sends: &ClientBytes) -> Option<MeshHello> {
+    parse_mesh_hello(sends).filter(|_| context.call.request.as_ref().is_none_or(|head| head.has_client_certificate))
+}
+
 /// A ClientHello of mesh mTLS. The request that follows it is encrypted, so its content is unknown.
-struct MeshHello {
-    /// The payloads that the encrypted connection may carry, according to the ALPN.
-    payloads: Vec<ClientBytes>,
+pub(super) struct MeshHello {
+    /// The payloads that the encrypted connection may carry, according to the ALPN. The first is the likeliest.
+    pub(super) payloads: Vec<ClientBytes>,
     server_name: Option<Name>,
 }
 
-fn parse_mesh_hello(sends: &ClientBytes) -> Option<MeshHello> {
+pub(super) fn parse_mesh_hello(sends: &ClientBytes) -> Option<MeshHello> {
     let ClientBytes::Tls { sni, alpn } = sends else { return None };
     let offers = |protocol: &str| alpn.iter().any(|offered| **offered == *protocol);
     let http = |http2: bool| ClientBytes::Http { http2, host: MaybeKnown::Unknown };

@@ -5,6 +5,7 @@
 //! makes one outcome of both. This file finds the filter chain, and `forward` follows it.
 
 mod doubts;
+mod east_west;
 mod forward;
 
 use super::context::{CallContext, HopEndpoint, SourceCapture, SourcePath, Trace};
@@ -146,8 +147,16 @@ impl<'a> GatewayProxy<'_, 'a> {
         }
         let is_name_unknown = self.encryption == HopEncryption::AsSent
             && matches!(self.arrived.sends, ClientBytes::Tls { sni: MaybeKnown::Unknown, .. });
-        if is_name_unknown && listener.chains.iter().any(|chain| !chain.names.is_empty()) {
+        if is_name_unknown
+            && listener
+                .chains
+                .iter()
+                .any(|chain| !chain.names.is_empty() || matches!(chain.filter, ChainFilter::AutoPassthrough))
+        {
             return self.stop(GapKind::OpenOutcome, "chooses its server by the server name, which is unknown", out);
+        }
+        if self.pass_mesh_tls::<T>(out) {
+            return;
         }
         match listener.choose_chain(self.server_name.as_deref()) {
             Some(chain) => self.shake_hands::<T>(chain, out),

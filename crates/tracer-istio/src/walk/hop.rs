@@ -1,6 +1,8 @@
 //! The hop: the connection that leaves the source. This module finds the endpoints that the hop may reach, simulates
 //! what each endpoint does with the connection, and records the outcomes.
 
+pub(super) mod remote;
+
 use super::access::{self, AccessCheck};
 use super::context::{
     ArrivalDecision, CallContext, ChosenCluster, HopEndpoint, SourceCapture, SourcePath, Trace, VisibleTarget,

@@ -42,6 +42,7 @@ pub(super) fn add_arrival_step<T: Trace>(
     let name = || match endpoint.pod {
         Some(pod) => pod.key.to_string(),
         None if hop.to == HopTarget::Unknown && endpoint.tls_choice.is_some() => "the address from DNS".to_owned(),
+        None if hop.to == HopTarget::Unknown && endpoint.has_external_proxy => "a pod of another cluster".to_owned(),
         None => endpoint.address.to_string(),
     };
     if let (Reason::ZtunnelNotServing, Some(pod)) = (reason, endpoint.pod) {

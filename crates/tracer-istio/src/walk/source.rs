@@ -7,7 +7,7 @@ use super::context::{
 use super::first_bytes::{ChosenChain, possible_first_bytes, possible_payload_kinds};
 use super::hop::{self, SourceEnd};
 use super::outcome::{CallSource, ClientBytes, Component, MaybeKnown, Outcomes};
-use super::{ambient, backend_tls, dynamic_dns, from_gateway, mismatch, route, shared_chain, unsimulated};
+use super::{ambient, backend_tls, dynamic_dns, from_gateway, mismatch, route, shared_chain};
 use crate::mesh::capture::{self, CaptureBypass};
 use crate::mesh::enrolment::awaits_capture;
 use crate::mesh::extensions::UsedRoutes;
@@ -33,6 +33,7 @@ pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, mut trace: T, out: &
         {
             CaptureBypass::OwnAddress
         }
+        None if from_gateway::simulate_outside_proxy(context, &trace, out) => return,
         None => CaptureBypass::Excluded(Cause::SourceNotInMesh),
         // The connection is a DNS query, and the mesh's DNS server in the client's pod accepts it.
         Some(pod) if !pod.host_network && ambient::has_dns_proxy(context, pod) => {
@@ -435,7 +436,7 @@ impl<'a> SourceProxy<'_, 'a> {
                     SourceEnd::closed(Reason::NoHealthyUpstream)
                 };
                 hop::end_at_source(context, path.clone(), end, out);
-                unsimulated::add_remote_endpoint(context, &path, 0, out);
+                hop::remote::add_for_envoy(context, &path, (&self.scope, cluster), out.len(), out);
             }
             ClusterEndpoints::Balanced(endpoints) => {
                 let earlier = out.len();
@@ -451,7 +452,7 @@ impl<'a> SourceProxy<'_, 'a> {
                     let endpoints: Vec<_> = endpoints.into_iter().flat_map(with_choices).collect();
                     hop::end_at_endpoints(context, &path, target, &endpoints, out);
                 }
-                unsimulated::add_remote_endpoint(context, &path, out.len() - earlier, out);
+                hop::remote::add_for_envoy(context, &path, (&self.scope, cluster), earlier, out);
             }
         }
     }

@@ -1,16 +1,15 @@
 //! The parts of a mesh that the simulation knows of, but does not follow, such as other clusters and proxyless gRPC.
 //! A rejection that one of them can prevent gets a [`Caveat::Unsimulated`].
 
-use super::context::{CallContext, HopEndpoint, SourceCapture, SourcePath, Trace, VisibleTarget};
-use super::outcome::{CallSource, Caveat, ClientBytes, Outcome, Outcomes};
-use super::{ambient, gateway, hop};
+use super::context::{CallContext, HopEndpoint, SourceCapture, SourcePath, Trace};
+use super::outcome::{CallSource, Caveat, ClientBytes};
+use super::{ambient, gateway};
 use crate::gap::GapKind;
 use crate::mesh::enrolment;
-use crate::mesh::facts::{Enrolment, Kind, ObjectKey, Pod};
+use crate::mesh::facts::{Enrolment, Kind, Labels, ObjectKey, Pod};
 use crate::mesh::index::AddressOwner;
-use crate::mesh::registry::{RegistryService, ServiceRegistry};
-use crate::mesh::xds::client_tls::HopEncryption;
-use crate::verdict::{Class, Reason, Security};
+use crate::mesh::registry::RegistryService;
+use crate::verdict::{Class, Reason};
 
 /// Adds the caveats of a path that ends with `reason` at one of `endpoints`.
 pub(super) fn add_caveats<'a, T: Trace>(
@@ -35,6 +34,7 @@ pub(super) fn add_caveats<'a, T: Trace>(
     let caveats = [
         gateway_routes(context, endpoints, reason),
         other_clusters(context, path, reason),
+        unknown_label(context, path, endpoints),
         proxyless_grpc(context, endpoints, reason),
         withheld(Kind::BackendTLSPolicy, path.decisions.cluster.is_some()),
         withheld(Kind::TrafficExtension, has_envoy),
@@ -117,9 +117,39 @@ fn chosen_service<'a, T>(context: &CallContext<'a>, path: &SourcePath<'a, T>) ->
     }
 }
 
-/// Returns whether istiod merges the endpoints of all clusters for this service (`defaultClusterLocalNamespaces`).
-fn is_global(service: &RegistryService) -> bool {
-    service.registry == ServiceRegistry::Kubernetes && service.key.namespace != "kube-system"
+/// Returns a caveat if a subset or a route selects by a label that istiod adds, and the facts do not show its value.
+fn unknown_label<T>(
+    context: &CallContext<'_>,
+    path: &SourcePath<'_, T>,
+    endpoints: &[&HopEndpoint<'_>],
+) -> Option<Caveat> {
+    let proxy = context.source.filter(|_| context.is_predicted())?;
+    let find = |selector: &Labels, pod: Option<&Pod>| {
+        // Without a pod, only the added labels are in doubt: the endpoint was chosen by its own.
+        let own: Labels =
+            selector.iter().filter(|(key, _)| pod.is_none() && !key.starts_with("topology.")).cloned().collect();
+        context.index.selects_workload(selector, pod, Some(pod.map_or(&own, |pod| &pod.labels))).err().cloned()
+    };
+    let unknown = "which istiod takes from Nodes or settings that the facts lack";
+    if let Some(routes) = path.decisions.routes {
+        let of_http = routes.http.iter().flat_map(|route| &route.matches).map(|own| &own.source_labels);
+        let of_streams =
+            routes.tcp.iter().chain(&routes.tls).flat_map(|route| &route.matches).map(|own| &own.source_labels);
+        if let Some(key) =
+            of_http.chain(of_streams).filter(|own| !own.is_empty()).find_map(|own| find(own, Some(proxy)))
+        {
+            return Some(Caveat::Unsimulated(format!("{routes} selects clients by the label {key}, {unknown}")));
+        }
+    }
+    let cluster = path.decisions.cluster.as_ref()?;
+    let (name, subset) = cluster.subset.as_ref().zip(cluster.subset_labels)?;
+    let mut local = endpoints.iter().filter(|own| own.pod.is_some() || own.address.ip != context.to.ip);
+    let key = local.find_map(|own| find(subset, own.pod.map(AsRef::as_ref)))?;
+    let (service, value) = (cluster.service.display_name(), subset.get(&key)?);
+    Some(Caveat::Gap(
+        GapKind::Facts,
+        format!("the subset {name} of {service} needs the label {key}={value}, {unknown}"),
+    ))
 }
 
 fn other_clusters<'a, T>(context: &CallContext<'a>, path: &SourcePath<'a, T>, reason: Reason) -> Option<Caveat> {
@@ -128,8 +158,10 @@ fn other_clusters<'a, T>(context: &CallContext<'a>, path: &SourcePath<'a, T>, re
     }
     let is_captured = !matches!(path.decisions.capture, SourceCapture::None(_));
     let is_outside = |ip| matches!(context.owner_of(ip), AddressOwner::External);
+    let mesh = context.source.map_or_else(|| context.index.mesh_config(None), |pod| context.index.mesh_config_of(pod));
+    let subset = path.decisions.cluster.as_ref().and_then(|cluster| cluster.subset_labels);
     let (what, can_deliver) = match (chosen_service(context, path), &context.call.from) {
-        (Some(service), _) if is_global(service) => (
+        (Some(service), _) if context.index.may_have_remote_endpoints(mesh, service, subset) => (
             format!("{} may have endpoints in other clusters", service.display_name()),
             reason == Reason::NoHealthyUpstream,
         ),
@@ -142,7 +174,7 @@ fn other_clusters<'a, T>(context: &CallContext<'a>, path: &SourcePath<'a, T>, re
         (None, CallSource::Ip(ip)) if is_outside(*ip) => (format!("{ip} may be a pod of another cluster"), true),
         _ => return None,
     };
-    let text = format!("Istio is set up for several clusters, but only this one is read: {what}");
+    let text = format!("{}: {what}", Caveat::OTHER_CLUSTERS);
     Some(if can_deliver { Caveat::Unsimulated(text) } else { Caveat::Gap(GapKind::Unsimulated, text) })
 }
 
@@ -156,31 +188,4 @@ fn proxyless_grpc(context: &CallContext<'_>, endpoints: &[&HopEndpoint<'_>], rea
     let depends_on_tls =
         matches!(reason, Reason::PlaintextToStrict | Reason::MtlsNotTerminated | Reason::TlsWithoutMeshCertificate);
     Some(if depends_on_tls { Caveat::Unsimulated(text) } else { Caveat::Gap(GapKind::Unsimulated, text) })
-}
-
-/// Adds the outcome in which the source's sidecar chooses an endpoint in another cluster. `local` is the number of
-/// outcomes in `out` that the endpoints of this cluster have.
-///
-/// If these endpoints reject the call or get plaintext, that result stands: the other clusters are assumed to be alike.
-pub(super) fn add_remote_endpoint<'a, T: Trace>(
-    context: &CallContext<'a>,
-    path: &SourcePath<'a, T>,
-    local: usize,
-    out: &mut Outcomes,
-) {
-    let is_delivered =
-        |outcome: &Outcome| outcome.security == Security::MutualTls && outcome.reason.class() != Class::Rejected;
-    let is_possible = context.index.may_span_clusters() && chosen_service(context, path).is_some_and(is_global);
-    if !is_possible || local > 0 && !out[out.len() - local..].iter().any(is_delivered) {
-        return;
-    }
-    let mut path = path.clone();
-    path.trace.add_step(
-        context.proxy,
-        || "an endpoint in another cluster: mesh mTLS".to_owned(),
-        || "istiod merges the endpoints of all clusters",
-    );
-    let endpoint =
-        HopEndpoint { encryption: HopEncryption::MeshTls, has_external_proxy: true, ..HopEndpoint::unknown(context) };
-    hop::end_at_endpoints(context, &path, VisibleTarget::Unknown, &[endpoint], out);
 }

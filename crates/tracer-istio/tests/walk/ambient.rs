@@ -146,6 +146,7 @@ fn exempts_clients_on_the_pods_own_node() {
             addresses: [addr(address)].into_iter().collect(),
             pod_cidrs: [].into_iter().collect(),
             kubelet_minor: None,
+            locality: None,
         }));
         mesh.pod_with(&format!("host/{name}"), address, |pod| {
             (pod.host_network, pod.node, pod.enrolment) = (true, name.into(), Enrolment::None.into());

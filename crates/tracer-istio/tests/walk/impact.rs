@@ -429,6 +429,7 @@ fn keeps_the_node_port_of_a_service() {
         addresses: [addr("192.0.2.1")].into_iter().collect(),
         pod_cidrs: [].into_iter().collect(),
         kubelet_minor: None,
+        locality: None,
     }));
     let Fact::Service(manifest) = service("data/web", ServiceKind::ClusterIp([].into_iter().collect()), "tcp", "db")
     else {
@@ -450,7 +451,13 @@ fn ends_the_probes_of_a_deleted_pod_with_it() {
     let mut mesh = mesh();
     let node = mesh.index.pod(&key("data/db-0")).expect("the pod").node.clone();
     let addresses = [addr("192.0.2.1")].into_iter().collect();
-    mesh.upsert(Fact::Node(Node { name: node, addresses, pod_cidrs: [].into_iter().collect(), kubelet_minor: None }));
+    mesh.upsert(Fact::Node(Node {
+        name: node,
+        addresses,
+        pod_cidrs: [].into_iter().collect(),
+        kubelet_minor: None,
+        locality: None,
+    }));
     let by_job = call("shop/job-0", "10.0.0.2:9300", ClientBytes::Other);
     let probe = Call { from: CallSource::Ip(addr("192.0.2.1")), ..by_job.clone() };
     let calls = [by_job, probe].map(|call| TrackedCall::new(&mesh.index, call, AT));

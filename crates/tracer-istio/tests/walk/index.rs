@@ -167,6 +167,7 @@ fn explains_why_an_address_has_no_pod() {
         addresses: smallvec![addr("192.168.0.1")],
         pod_cidrs: smallvec!["10.0.0.0/24".parse().unwrap()],
         kubelet_minor: None,
+        locality: None,
     };
     index.apply(at(1), &Delta::Upsert(Box::new(Fact::Node(node.clone()))));
     assert_eq!(resolve_owner(&index, at(1)), unknown(UnknownReason::PodNotSeenYet));
@@ -193,6 +194,7 @@ fn looks_a_pod_up_by_its_address_if_the_cluster_ignores_pod_cidrs() {
                 addresses: smallvec![],
                 pod_cidrs: smallvec![cidr.parse().unwrap()],
                 kubelet_minor: None,
+                locality: None,
             };
             index.apply(at(1), &Delta::Upsert(Box::new(Fact::Node(node))));
         }
@@ -214,7 +216,7 @@ fn a_new_node_keeps_the_addresses_of_its_predecessor() {
     let mut index = synced();
     for name in ["old", "new"] {
         let (addresses, pod_cidrs) = (smallvec![addr("192.168.0.1")], smallvec!["10.0.0.0/24".parse().unwrap()]);
-        let node = Node { name: name.into(), addresses, pod_cidrs, kubelet_minor: None };
+        let node = Node { name: name.into(), addresses, pod_cidrs, kubelet_minor: None, locality: None };
         index.apply(at(1), &Delta::Upsert(Box::new(Fact::Node(node))));
     }
     index.apply(at(2), &Delta::Remove(Kind::Node, ObjectKey { namespace: "".into(), name: "old".into() }));
@@ -332,6 +334,7 @@ fn every_kind() -> Vec<Delta> {
             addresses: smallvec![addr("192.168.0.1")],
             pod_cidrs: smallvec![],
             kubelet_minor: None,
+            locality: None,
         }),
         Fact::Pod(base("app/client", "10.0.0.1")),
         Fact::Pod(base("app/db-0", "10.0.0.2")),

@@ -18,7 +18,7 @@ use tracer_istio::walk::walk;
 /// The reasons and causes that the engine's tests and the recorded failures cover. They have no row in the table `ROWS`
 /// below. The simulation never returns these reasons, except `Refused` in a few cases, such as a Service without a
 /// ready endpoint.
-const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 57] = [
+const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 58] = [
     (Reason::FactsMissing, None),
     (Reason::NoPayload, None),
     (Reason::AppNotListening, None),
@@ -28,6 +28,7 @@ const TESTED_WITH_EVENTS: [(Reason, Option<Cause>); 57] = [
     (Reason::Abandoned, Some(Cause::NoLocalPort)),
     (Reason::Dropped, None),
     (Reason::AppMtls, None),
+    (Reason::FromOutsideProxy, None),
     (Reason::FactsContradictEvidence, None),
     (Reason::Refused, None),
     (Reason::Refused, Some(Cause::SidecarNotReady)),
@@ -206,6 +207,7 @@ fn node_port(mesh: &mut Mesh) {
         addresses: [addr("192.0.2.1")].into_iter().collect(),
         pod_cidrs: [].into_iter().collect(),
         kubelet_minor: None,
+        locality: None,
     }));
     let vip = ServiceKind::ClusterIp([addr("10.96.0.1")].into_iter().collect());
     mesh.service("app/web", vip, &[("http", 80, 9000)], &["app/db-0"], |service| {

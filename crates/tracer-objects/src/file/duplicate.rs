@@ -2,6 +2,7 @@
 
 use super::SourceObject;
 use super::source_object::describe_object;
+use crate::object::{IstiodContainer, Namespace, Object};
 use serde_json::Value;
 use std::collections::HashMap;
 use std::fmt;
@@ -16,18 +17,32 @@ pub struct Duplicate {
     name: Name,
     /// The file and the line of each version. The second one counts.
     places: [String; 2],
+    is_of_two_clusters: bool,
 }
 
 impl Duplicate {
     pub(super) fn new(kind: &str, namespace: &str, name: &str, places: [String; 2]) -> Self {
-        Self { kind: phrase(kind).into_owned(), namespace: object_name(namespace), name: object_name(name), places }
+        Self {
+            kind: phrase(kind).into_owned(),
+            namespace: object_name(namespace),
+            name: object_name(name),
+            places,
+            is_of_two_clusters: false,
+        }
+    }
+
+    /// Notes whether the two versions show that the input mixes clusters.
+    pub(super) fn compare_clusters(self, one: &Object, other: &Object) -> Self {
+        let mut pairs = identify_cluster(one).into_iter().zip(identify_cluster(other));
+        Self { is_of_two_clusters: pairs.any(|pair| matches!(pair, (Some(one), Some(other)) if one != other)), ..self }
     }
 
     /// Returns the namespace whose calls the object can affect. `None` stands for all namespaces.
     pub fn find_namespace(&self) -> Option<Name> {
         // A node belongs to no namespace, and its object decides nothing about the calls between pods.
         let namespace = if matches!(&*self.kind, "Namespace" | "Node") { &self.name } else { &self.namespace };
-        (!namespace.is_empty() && !super::can_route_anywhere(&self.kind)).then(|| namespace.clone())
+        (!self.is_of_two_clusters && !namespace.is_empty() && !super::can_route_anywhere(&self.kind))
+            .then(|| namespace.clone())
     }
 
     /// Returns each object that replaces a different version of itself, with its position in `objects`.
@@ -42,6 +57,20 @@ impl Duplicate {
                 .then(|| (position, Self::new(kind, namespace, name, places())))
         };
         named.filter_map(find).collect()
+    }
+}
+
+/// Returns the values of an object that differ from one cluster to the next.
+fn identify_cluster(object: &Object) -> [Option<&str>; 2] {
+    match object {
+        Object::Deployment(own) => {
+            [own.istiod_container().and_then(|own| own.variable(IstiodContainer::CLUSTER_ID)), None]
+        }
+        Object::Namespace(Namespace { metadata }) => [
+            metadata.labels.get("topology.istio.io/network").map(String::as_str),
+            Some(&*metadata.uid).filter(|uid| metadata.name == "kube-system" && !uid.is_empty()),
+        ],
+        _ => [None; 2],
     }
 }
 
@@ -62,8 +91,12 @@ fn has_same_content(one: &Value, other: &Value) -> bool {
 
 impl fmt::Display for Duplicate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { kind, namespace, name, places: [first, last] } = self;
+        let Self { kind, namespace, name, places: [first, last], is_of_two_clusters } = self;
         let object = describe_object(kind, namespace, name);
-        write!(f, "{object} is at {first} and at {last} with different contents, and only the last one is used")
+        write!(f, "{object} is at {first} and at {last} with different contents, and only the last one is used")?;
+        if *is_of_two_clusters {
+            f.write_str("; these files seem to be of two clusters, so ask about each with its own files")?;
+        }
+        Ok(())
     }
 }

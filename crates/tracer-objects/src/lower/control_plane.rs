@@ -15,6 +15,9 @@ use tracer_istio::mesh::facts::{
 use tracer_istio::mesh::hosts::ClusterDomain;
 use tracer_istio::net::Name;
 
+/// The name of a cluster that was not set up for a mesh of several.
+const DEFAULT_CLUSTER_ID: &str = "Kubernetes";
+
 const NORMALIZATIONS: [(&str, PathNormalization); 6] = [
     ("", PathNormalization::Base),
     ("DEFAULT", PathNormalization::Base),
@@ -46,9 +49,13 @@ pub(super) fn lower_control_plane(
         created: values.parse_creation_time(&deployment.metadata),
         shared_config: istiod.shared_config_map.as_deref().map(to_name),
         domain: container.and_then(|container| parse_domain(container.domain()?, values)).unwrap_or_default(),
-        // `Kubernetes` is the name of a cluster that was not set up for a mesh of several.
-        may_span_clusters: variable(IstiodContainer::CLUSTER_ID).is_some_and(|id| !matches!(id, "" | "Kubernetes"))
+        may_span_clusters: variable(IstiodContainer::CLUSTER_ID)
+            .is_some_and(|id| !matches!(id, "" | DEFAULT_CLUSTER_ID))
             || setting(IstiodContainer::EXTERNAL_ISTIOD, false),
+        cluster_id: container.and_then(|container| match container.definition(IstiodContainer::CLUSTER_ID) {
+            Some(id) => id.value_from.is_none().then(|| to_name(&id.value)),
+            None => Some(DEFAULT_CLUSTER_ID.into()),
+        }),
         hides_release: hides_release(container.and_then(|container| container.image.as_deref()), version.as_deref()),
         version,
         release_switches: ControlPlane::release_variables()
@@ -141,6 +148,7 @@ fn find_written(config: &object::MeshConfig) -> Vec<MeshSetting> {
         (MeshSetting::H2UpgradePolicy, !config.h2_upgrade_policy.is_empty()),
         (MeshSetting::PathNormalization, config.path_normalization.is_some()),
         (MeshSetting::ServiceEntryVisibility, config.service_entry_visibility.is_some()),
+        (MeshSetting::ServiceSettings, config.service_settings.is_some()),
         (MeshSetting::DefaultTrafficPolicy, config.default_traffic_policy != object::DefaultTrafficPolicy::default()),
     ];
     settings.into_iter().filter_map(|(setting, is_written)| is_written.then_some(setting)).collect()
@@ -161,6 +169,7 @@ fn lower_mesh_config(config: &object::MeshConfig, values: &mut ValueParser) -> f
         discovery_selectors,
         protocol_detection_timeout,
         service_entry_visibility,
+        service_settings,
         default_traffic_policy: object::DefaultTrafficPolicy { outlier_detection, connection_pool },
         default_config,
         extension_providers,
@@ -212,6 +221,11 @@ fn lower_mesh_config(config: &object::MeshConfig, values: &mut ValueParser) -> f
             .and_then(|own| values.parse_enum("pathNormalization.normalization", &own.normalization, &NORMALIZATIONS))
             .unwrap_or_default(),
         min_health_percent: outlier_detection.as_ref().map_or(0, |own| own.min_health_percent.clamp(0, 100) as u8),
+        cluster_local: service_settings
+            .iter()
+            .flatten()
+            .flat_map(|own| own.hosts.iter().map(|host| (to_pattern(host), own.settings.cluster_local)))
+            .collect(),
         limits: facts::MeshLimits {
             proxy: lower_proxy_config(default_config),
             pool: connection_pool.as_deref().map(lower_pool),

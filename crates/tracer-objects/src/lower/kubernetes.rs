@@ -20,6 +20,13 @@ pub(super) fn lower_namespace(namespace: &object::Namespace) -> Namespace {
     Namespace { name: to_name(&metadata.name), labels: to_labels(&metadata.labels) }
 }
 
+/// The labels with a node's region, zone and subzone, in istiod's order (`getPodLocality`).
+const LOCALITY_LABELS: [&[&str]; 3] = [
+    &["topology.kubernetes.io/region", "failure-domain.beta.kubernetes.io/region"],
+    &["topology.kubernetes.io/zone", "failure-domain.beta.kubernetes.io/zone"],
+    &["topology.istio.io/subzone"],
+];
+
 pub(super) fn lower_node(node: &object::Node, values: &mut ValueParser) -> Node {
     let object::Node { metadata, spec, status } = node;
     let addresses = status.addresses.iter().enumerate().filter(|(_, address)| address.r#type.ends_with("IP"));
@@ -36,7 +43,9 @@ pub(super) fn lower_node(node: &object::Node, values: &mut ValueParser) -> Node 
         pod_cidrs.extend(values.parse_range("spec.podCIDR", &spec.pod_cidr));
     }
     let kubelet_minor = status.node_info.kubelet_version.split('.').nth(1).and_then(|minor| minor.parse().ok());
-    Node { name: to_name(&metadata.name), addresses, pod_cidrs, kubelet_minor }
+    let label = |keys: &[&str]| keys.iter().find_map(|key| metadata.labels.get(*key)).map_or("", String::as_str);
+    let locality = Some(to_name(&LOCALITY_LABELS.map(label).join("/")));
+    Node { name: to_name(&metadata.name), addresses, pod_cidrs, kubelet_minor, locality }
 }
 
 pub(super) fn lower_service(service: &object::Service, values: &mut ValueParser) -> Service {

@@ -42,6 +42,7 @@ api_structs! {
         discovery_selectors: Option<Vec<LabelSelector>>,
         protocol_detection_timeout: String,
         service_entry_visibility: Option<ServiceEntryVisibility>,
+        service_settings: Option<Vec<ServiceSettings>>,
         default_traffic_policy: DefaultTrafficPolicy,
         default_config: Box<EmbeddedProxyConfig>,
         extension_providers: Vec<ExtensionProvider>,
@@ -53,6 +54,13 @@ api_structs! {
         unread: Vec<SkippedValue>,
         /// The settings that are unknown or not simulated. mesh-tracer adds this field too.
         unsimulated: Vec<FieldMark>,
+    }
+    ServiceSettings {
+        settings: HostSettings,
+        hosts: Vec<String>,
+    }
+    HostSettings {
+        cluster_local: bool,
     }
     DefaultProviders {
         access_logging: Vec<String>,

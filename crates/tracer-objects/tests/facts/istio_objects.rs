@@ -48,6 +48,7 @@ fn uses_the_defaults_of_istio_for_missing_settings() {
         protocol_detection_timeout: Duration::ZERO,
         service_entry_visibility: None,
         min_health_percent: 0,
+        cluster_local: Vec::new(),
         limits: tracer_istio::mesh::facts::MeshLimits::default(),
         authorization_providers: Vec::new(),
     };
@@ -167,6 +168,7 @@ fn reads_the_settings_of_istiod() {
     let expected = ControlPlane {
         version: Some("1.30.3".into()),
         balances_headless: true,
+        cluster_id: Some("Kubernetes".into()),
         native_sidecars: NativeSidecars::Unset,
         ..ControlPlane::with_defaults("canary".into())
     };
@@ -174,7 +176,11 @@ fn reads_the_settings_of_istiod() {
     let bare = fact_as!(ControlPlane, &deployment("istiod", "env: [{name: A, valueFrom: {}}]"));
     assert_eq!(
         bare,
-        ControlPlane { native_sidecars: NativeSidecars::Unset, ..ControlPlane::with_defaults("default".into()) }
+        ControlPlane {
+            native_sidecars: NativeSidecars::Unset,
+            cluster_id: expected.cluster_id,
+            ..ControlPlane::with_defaults("default".into())
+        }
     );
     assert!(facts(&deployment("web", "image: web")).is_empty(), "another Deployment became a fact");
 }

@@ -4,8 +4,8 @@ use super::CallQuestion;
 use super::outside_calls::{find_foreign_gaps, find_public_host};
 use crate::command::facts::NOW;
 use crate::names::{
-    Destination, DestinationHost, NameScope, OUTSIDE_ADDRESS, ObjectName, Target, Targets, captures_dns, find_targets,
-    is_public_name,
+    Destination, DestinationHost, DestinationPort, NameScope, OUTSIDE_ADDRESS, ObjectName, Target, Targets,
+    captures_dns, find_targets, is_public_name,
 };
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -13,13 +13,14 @@ use std::sync::Arc;
 use tracer_api::Gap;
 use tracer_istio::gap::GapKind;
 use tracer_istio::gateway_calls::{find_entries, is_gateway_address};
+use tracer_istio::mesh::dns::{NameAnswer, resolve};
 use tracer_istio::mesh::facts::Pod;
 use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::mesh::network_policy::{CutLifeline, find_cut_lifelines};
 use tracer_istio::mesh::protocol::Protocol;
 use tracer_istio::net::Endpoint;
 use tracer_istio::net::OUTSIDE_CLIENT;
-use tracer_istio::walk::outcome::{Call, CallSource};
+use tracer_istio::walk::outcome::{Call, CallSource, Caveat};
 
 /// Up to this number of pairs of a client and a server, each pair becomes a call.
 const ALL_PAIRS: usize = 1024;
@@ -37,7 +38,8 @@ pub struct NamedCalls {
     pub dials_name: bool,
     /// The gateways that may take the calls, and are not simulated.
     pub gaps: Vec<Gap>,
-    /// Whether no simulated gateway serves the name. The one call then goes to a stand-in address, and has no verdict.
+    /// Whether the name leads to no simulated gateway, or to another cluster.
+    /// The one call then goes to a stand-in address, and has no verdict.
     pub is_unserved: bool,
 }
 
@@ -68,7 +70,10 @@ impl CallQuestion {
                 Gap::new(GapKind::Gateway, says).with_remedy("ask about that part without --from")
             }));
         }
-        let Targets { servers, host, notes: target_notes } = targets?;
+        let Targets { servers, host, notes: target_notes } = match targets {
+            Ok(targets) => targets,
+            Err(error) => return question.to_remote_call(index, &clients[0], &to, error),
+        };
         notes.extend(target_notes);
         let request = question.request_head(index, Some(&to));
         let mut calls = Vec::new();
@@ -91,6 +96,34 @@ impl CallQuestion {
             ));
         }
         Ok(NamedCalls { calls, notes, dials_name, gaps, is_unserved: false })
+    }
+
+    /// Returns a call without a verdict if another cluster may have the name, and otherwise the resolver's `error`.
+    fn to_remote_call(
+        &self,
+        index: &Index,
+        (from, pod): &Client<'_>,
+        to: &Destination,
+        error: String,
+    ) -> Result<NamedCalls, String> {
+        let (DestinationHost::Dns(name), Some(pod)) = (&to.host, pod) else { return Err(error) };
+        let resolution = resolve(index, &name.to_ascii_lowercase(), Some(&pod.key.namespace));
+        let Some(clause) = resolution.describe_other_clusters(index) else { return Err(error) };
+        // A name that cannot resolve, and means no Service of this cluster, is more likely mistyped.
+        let is_meant = match resolution.answer {
+            NameAnswer::NoAddress(..) => true,
+            NameAnswer::NoService(_) => captures_dns(index, pod),
+            _ => false,
+        };
+        let (Some(DestinationPort::Number(port)), true) = (&to.port, is_meant) else {
+            return Err(format!("{error} ({clause})"));
+        };
+        let (address, request) = (Endpoint::new(OUTSIDE_ADDRESS, *port), self.request_head(index, Some(to)));
+        let calls = vec![self.call_between(from.clone(), address, Some(name), &request)?];
+        let why = resolution.describe_failure(index).unwrap_or_default();
+        let gaps =
+            vec![Gap::new(GapKind::Unsimulated, format!("{}: {why} here, and {clause}", Caveat::OTHER_CLUSTERS))];
+        Ok(NamedCalls { calls, notes: Vec::new(), dials_name: true, gaps, is_unserved: true })
     }
 
     /// Returns the question with the protocol that its Service declares, and a note about this assumption. Returns

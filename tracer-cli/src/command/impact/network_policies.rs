@@ -15,6 +15,7 @@ use tracer_istio::impact::{CallPrediction, PolicyPlan, find_policy_plan};
 use tracer_istio::mesh::facts::Kind;
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Name;
+use tracer_istio::walk::outcome::Caveat;
 use tracer_program::exit::CommandError;
 
 /// The largest number of connections that the text lists under one heading.
@@ -24,6 +25,8 @@ const UNSEEN: [(&str, &str); 2] = [
     ("udp", "UDP and SCTP are not seen, so the policies deny them, except for DNS"),
     ("never-seen", "rare calls were not seen, and will be denied: monthly jobs, failover, webhooks, backups"),
 ];
+const ASSUMED_PORTS: &str = "the rules for other clusters assume this cluster's target ports, and the usual port of an \
+                             east-west gateway; compare them with `istioctl proxy-config endpoints`";
 
 /// Writes the policies for each namespace. The guard passes if they admit every connection that was seen to work.
 pub async fn impact_of_default_deny(
@@ -92,6 +95,11 @@ fn find_answer(
             Ok(_) => (GapKind::NetworkPolicy, "the policies may deny a connection whose path is not known".to_owned()),
         };
         unknown.add(kind, why, &connection.describe_call());
+    }
+    for connection in plan.to_unknown_address.iter().map(|position| simulated[*position]) {
+        if connection.before().is_some_and(|before| before.caveats().iter().any(Caveat::is_about_other_clusters)) {
+            unknown.add(GapKind::Unsimulated, ASSUMED_PORTS.to_owned(), &connection.describe_call());
+        }
     }
     coverage.extend(unknown.into_gaps());
     let fix = if plan.concerned.is_empty() { Fix::default() } else { Fix::with_restarts(&plan.policies, &[], cluster) };

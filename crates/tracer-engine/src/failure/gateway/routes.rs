@@ -10,12 +10,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tracer_istio::limits;
-use tracer_istio::mesh::facts::{Delta, Fact, Kind, ObjectKey, Pod};
+use tracer_istio::mesh::facts::{Delta, Fact, Kind, ObjectKey, Pod, ServerTlsMode};
 use tracer_istio::mesh::gateway::open_tls::PossibleServers;
 use tracer_istio::mesh::index::Index;
+use tracer_istio::mesh::xds::cluster::ClusterSni;
 use tracer_istio::net::{Endpoint, Ktime, Name, OUTSIDE_CLIENT};
 use tracer_istio::walk::explain_mesh;
-use tracer_istio::walk::outcome::{Call, CallSource, ClientBytes, Outcome};
+use tracer_istio::walk::outcome::{Call, CallSource, ClientBytes, MaybeKnown, Outcome};
 
 /// The number of new calls that are simulated in a second, and the number that a quiet time saves up.
 const CALLS_PER_SECOND: u64 = 256;
@@ -165,9 +166,18 @@ impl Routes {
         // At the gateway, the mesh's own TLS hides which request the client's proxy has wrapped in it.
         let is_wrapped =
             matches!(&call.sends, ClientBytes::Tls { alpn, .. } if alpn.iter().any(|name| name.starts_with("istio")));
-        let mut outcomes = if is_wrapped { Vec::new() } else { explain_mesh(index, call, at) };
-        outcomes.retain(|outcome| !outcome.gateways.is_empty());
-        Self { backends: find_backends(index, outcomes.iter(), at), outcomes }
+        let cluster = match &call.sends {
+            ClientBytes::Tls { sni: MaybeKnown::Known(Some(name)), .. } if is_wrapped => ClusterSni::parse(name),
+            _ => None,
+        };
+        let mut outcomes = if is_wrapped && cluster.is_none() { Vec::new() } else { explain_mesh(index, call, at) };
+        // An east-west gateway needs only the server name.
+        outcomes.retain(|own| {
+            own.gateways.first().is_some_and(|first| !is_wrapped || first.tls == Some(ServerTlsMode::AutoPassthrough))
+        });
+        let mut backends = find_backends(index, outcomes.iter(), at);
+        backends.extend(cluster.filter(|_| !outcomes.is_empty()).and_then(|own| name_service(index, &own.host.into())));
+        Self { backends, outcomes }
     }
 
     fn size(&self) -> usize {

@@ -98,6 +98,7 @@ fn an_unrecognized_connection_requests_no_further_facts() {
             addresses: [endpoint("10.99.0.2:1").ip].into_iter().collect(),
             pod_cidrs: [].into_iter().collect(),
             kubelet_minor: None,
+            locality: None,
         };
         engine.handle(Input::Facts { at: Ktime(1), delta: Delta::Upsert(Box::new(Fact::Node(node))) }, &mut |_| {});
         scene.lab.answer_requests(&mut engine, &[PLAIN], |request, _| {

@@ -50,6 +50,7 @@ pub enum MeshSetting {
     PathNormalization,
     ServiceEntryVisibility,
     DefaultTrafficPolicy,
+    ServiceSettings,
 }
 
 /// The settings of the mesh configuration.
@@ -78,6 +79,8 @@ pub struct MeshConfig {
     pub path_normalization: PathNormalization,
     /// `defaultTrafficPolicy.outlierDetection.minHealthPercent`, from 0 to 100.
     pub min_health_percent: u8,
+    /// The hosts of `serviceSettings` in their order, each with its `clusterLocal`.
+    pub cluster_local: Vec<(Name, bool)>,
     pub limits: MeshLimits,
     /// The external authorization services that an AuthorizationPolicy with the action CUSTOM can name as its provider.
     pub authorization_providers: Vec<AuthorizationProvider>,
@@ -158,6 +161,8 @@ pub struct ControlPlane {
     pub domain: ClusterDomain,
     /// Whether `CLUSTER_ID` or `EXTERNAL_ISTIOD` is set as for a mesh of several clusters.
     pub may_span_clusters: bool,
+    /// `CLUSTER_ID`, or its default. `None` if the facts do not show it.
+    pub cluster_id: Option<Name>,
     /// The release as the image tag or a label has it, such as `1.30.3`.
     pub version: Option<Name>,
     /// Whether istiod's image has only a digest, or a tag with a vendor's own version, and no label names the release.
@@ -203,6 +208,7 @@ impl ControlPlane {
             shared_config: None,
             domain: ClusterDomain::default(),
             may_span_clusters: false,
+            cluster_id: None,
             version: None,
             hides_release: false,
             release_switches: Vec::new(),
@@ -255,6 +261,7 @@ impl MeshConfigMap {
             upgrades_to_http2,
             path_normalization,
             min_health_percent,
+            cluster_local,
             limits: MeshLimits { proxy, pool, has_outlier_detection, has_access_log },
             authorization_providers,
         } = own;
@@ -298,6 +305,9 @@ impl MeshConfigMap {
         if has(MeshSetting::ServiceEntryVisibility) {
             merged.service_entry_visibility = service_entry_visibility;
         }
+        if has(MeshSetting::ServiceSettings) {
+            merged.cluster_local = cluster_local;
+        }
         if has(MeshSetting::DefaultTrafficPolicy) {
             merged.min_health_percent = min_health_percent;
             (merged.limits.pool, merged.limits.has_outlier_detection) = (pool, has_outlier_detection);
@@ -339,6 +349,7 @@ impl Default for MeshConfig {
             upgrades_to_http2: false,
             path_normalization: PathNormalization::Base,
             min_health_percent: 0,
+            cluster_local: Vec::new(),
             limits: MeshLimits::default(),
             authorization_providers: Vec::new(),
         }

@@ -26,6 +26,8 @@ pub struct Node {
     pub pod_cidrs: SmallVec<[IpNet; 2]>,
     /// The minor number of the kubelet's version, such as 34.
     pub kubelet_minor: Option<u16>,
+    /// `REGION/ZONE/SUBZONE` from the labels, each of which can be empty. `None` for a node that is only assumed.
+    pub locality: Option<Name>,
 }
 
 #[derive(Clone, PartialEq, Debug)]

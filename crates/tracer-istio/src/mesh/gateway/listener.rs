@@ -36,7 +36,9 @@ pub(crate) enum ChainFilter<'a> {
     /// Reads HTTP, with the virtual hosts of these servers.
     Http(Vec<AnyServer<'a>>),
     Stream(StreamRoute<'a>),
-    /// The mode is AUTO_PASSTHROUGH or unknown.
+    /// Stands for one chain for each port and subset of the Services that the server exposes.
+    AutoPassthrough,
+    /// The mode is unknown.
     Unsimulated,
 }
 
@@ -112,7 +114,8 @@ impl<'a> PortListener<'a> {
             self.chains.push(FilterChain { server, names, filter });
         };
         match server.tls_mode() {
-            Some(ServerTlsMode::AutoPassthrough | ServerTlsMode::Unknown) => add(own_names(), ChainFilter::Unsimulated),
+            Some(ServerTlsMode::AutoPassthrough) => add(own_names(), ChainFilter::AutoPassthrough),
+            Some(ServerTlsMode::Unknown) => add(own_names(), ChainFilter::Unsimulated),
             Some(ServerTlsMode::Passthrough) => {
                 for routes in find_stream_routes(scope, server) {
                     for route in routes.tls.iter().filter(|route| !route.route.is_empty()) {
@@ -138,9 +141,10 @@ impl<'a> PortListener<'a> {
         }
     }
 
-    /// Returns the chain for a connection with this server name, or without one.
+    /// Returns the chain for a connection with this server name, or without one. The chains of AUTO_PASSTHROUGH are left out.
     pub(crate) fn choose_chain(&self, name: Option<&str>) -> Option<&FilterChain<'a>> {
         let rank = |chain: &FilterChain<'_>| match &chain.names[..] {
+            _ if matches!(chain.filter, ChainFilter::AutoPassthrough) => None,
             [] => Some(0),
             names => names.iter().filter_map(|own| rank_host(own, name?)).max(),
         };
@@ -151,7 +155,8 @@ impl<'a> PortListener<'a> {
     /// Returns two chains that take the same connections. Envoy refuses such a listener.
     pub(crate) fn find_overlap(&self) -> Option<(AnyServer<'a>, AnyServer<'a>)> {
         let mut owners: HashMap<&str, AnyServer<'a>> = HashMap::default();
-        let simulated = self.chains.iter().filter(|chain| !matches!(chain.filter, ChainFilter::Unsimulated));
+        let simulated =
+            self.chains.iter().filter(|chain| matches!(chain.filter, ChainFilter::Http(_) | ChainFilter::Stream(_)));
         simulated.into_iter().find_map(|chain| {
             let mut names = chain.names.iter().copied().chain(chain.names.is_empty().then_some("*"));
             names.find_map(|name| owners.insert(name, chain.server)).map(|first| (first, chain.server))

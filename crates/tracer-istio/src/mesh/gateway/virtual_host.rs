@@ -194,10 +194,10 @@ fn list_matches_among<'a, R: Iterator<Item = &'a HttpRoute>>(
     routes: &'a HostRoutes,
     tried: R,
 ) -> impl Iterator<Item = (&'a HttpRoute, Option<&'a HttpMatch>)> + use<'a, R> {
-    let pod = scope.proxy;
+    let (index, pod) = (scope.index, scope.proxy);
     let applies = move |matched: &&HttpMatch| {
         let by_source = || {
-            matched.source_labels.selects(&pod.labels)
+            index.selects_proxy(&matched.source_labels, pod)
                 && matched.source_namespace.as_ref().is_none_or(|own| *own == pod.key.namespace)
         };
         matched.port.is_none_or(|port| port == server.port())

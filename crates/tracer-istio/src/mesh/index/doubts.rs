@@ -1,10 +1,7 @@
-//! The parts of the mesh that the facts do not show: an unknown mesh configuration, and other clusters.
+//! The parts of the control plane that the facts do not show.
 
 use super::Index;
 use crate::mesh::facts::Kind;
-
-/// The label with the network of a cluster, on istiod's namespace.
-const NETWORK_LABEL: &str = "topology.istio.io/network";
 
 impl Index {
     /// Returns a sentence for each reason why the mesh configuration is unknown, or known only in part.
@@ -47,17 +44,5 @@ impl Index {
             || self.count_missing_revisions() > 0
             || self.is_withheld(Kind::MeshConfig)
             || self.is_withheld(Kind::ControlPlane)
-    }
-
-    pub(crate) fn is_remote_cluster(&self) -> bool {
-        self.revisions.remote_istiod.is_some()
-    }
-
-    /// Returns whether the control plane is set up for several clusters. Only its Secrets show whether there are any.
-    pub(crate) fn may_span_clusters(&self) -> bool {
-        let istiod = &self.main_revision().istiod;
-        let has_network =
-            || self.namespace(&istiod.key.namespace).is_some_and(|own| own.labels.get(NETWORK_LABEL).is_some());
-        istiod.may_span_clusters || self.is_remote_cluster() || has_network()
     }
 }

@@ -8,6 +8,9 @@ use crate::mesh::registry::{RegistryPort, RegistryService, ServiceRegistry, Serv
 use crate::net::{Endpoint, Name};
 use std::sync::Arc;
 
+/// The usual port of an east-west gateway (`DefaultNetworkGatewayPort`).
+pub const EAST_WEST_PORT: u16 = 15443;
+
 /// An outbound cluster of Envoy, `outbound|port|subset|host`, with its DestinationRule.
 #[derive(Clone, Debug)]
 pub(crate) struct OutboundCluster<'a> {
@@ -104,6 +107,11 @@ impl<'a> OutboundCluster<'a> {
         (cluster.subset.is_none() || cluster.subset_labels().is_some()).then_some(cluster)
     }
 
+    /// Returns the cluster of a subset, or `None` if the DestinationRule lacks it.
+    pub(crate) fn for_subset(&self, scope: &ProxyScope<'a>, subset: &str) -> Option<Self> {
+        Some(Self::new(scope, self.service, self.port, Some(subset.into()))).filter(|own| own.subset_labels().is_some())
+    }
+
     /// Returns whether the proxy connects to the client's destination address (`convertResolution`, and
     /// `applyLoadBalancer` for PASSTHROUGH).
     pub(crate) fn keeps_destination(&self) -> bool {
@@ -126,12 +134,7 @@ impl<'a> OutboundCluster<'a> {
         }
         let mut endpoints = self.all_endpoints(scope);
         let subset = self.subset_labels();
-        endpoints.retain(|endpoint| {
-            let in_subset = subset
-                .filter(|subset| !subset.is_empty())
-                .is_none_or(|subset| endpoint.labels.is_some_and(|labels| subset.selects(labels)));
-            !endpoint.terminating && in_subset
-        });
+        endpoints.retain(|endpoint| !endpoint.terminating && subset.is_none_or(|own| may_select(scope, own, endpoint)));
         if !is_in_panic(&endpoints, self.panic_threshold(scope)) {
             endpoints.retain(|endpoint| endpoint.ready);
         }
@@ -142,7 +145,8 @@ impl<'a> OutboundCluster<'a> {
     pub(crate) fn find_unmatched_labels(&self, scope: &ProxyScope<'a>) -> Option<&'a Labels> {
         let subset = self.subset_labels().filter(|labels| !labels.is_empty() && !self.keeps_destination())?;
         let endpoints = self.all_endpoints(scope);
-        let is_other = |endpoint: &ServiceEndpoint<'_>| endpoint.labels.is_some_and(|labels| !subset.selects(labels));
+        let is_other =
+            |endpoint: &ServiceEndpoint<'_>| endpoint.labels.is_some() && !may_select(scope, subset, endpoint);
         (!endpoints.is_empty() && endpoints.iter().all(is_other)).then_some(subset)
     }
 
@@ -247,9 +251,13 @@ impl<'a> OutboundCluster<'a> {
         format!("outbound|{}|{subset}|{}", self.port.number, self.service.hostname)
     }
 
-    fn subset_labels(&self) -> Option<&'a Labels> {
+    pub(crate) fn subset_labels(&self) -> Option<&'a Labels> {
         self.rule.as_ref()?.subset_labels(self.subset.as_deref()?)
     }
+}
+
+fn may_select(scope: &ProxyScope<'_>, subset: &Labels, endpoint: &ServiceEndpoint<'_>) -> bool {
+    scope.index.selects_workload(subset, endpoint.pod.map(AsRef::as_ref), endpoint.labels) != Ok(false)
 }
 
 /// Returns whether so few endpoints are ready that Envoy ignores readiness (`LoadBalancerBase::isHostSetInPanic`).

@@ -518,6 +518,6 @@ fn build_tcp_chains<'a>(
 fn l4_matches_source_and_port(scope: &ProxyScope<'_>, port: u16, matched: &L4Match) -> bool {
     (matched.gateways.is_empty() || matched.gateways.iter().any(|gateway| &**gateway == "mesh"))
         && matched.port.is_none_or(|own| own == port)
-        && matched.source_labels.selects(&scope.proxy.labels)
+        && scope.index.selects_proxy(&matched.source_labels, scope.proxy)
         && matched.source_namespace.as_ref().is_none_or(|own| *own == scope.proxy.key.namespace)
 }

@@ -376,7 +376,7 @@ fn matches_source_and_port(scope: &ProxyScope<'_>, port: u16, matched: &HttpMatc
         return false;
     }
     let by_source = || {
-        matched.source_labels.selects(&scope.proxy.labels)
+        scope.index.selects_proxy(&matched.source_labels, scope.proxy)
             && matched.source_namespace.as_ref().is_none_or(|own| *own == scope.proxy.key.namespace)
     };
     let by_gateway = matched.gateways.iter().any(|gateway| &**gateway == "mesh");

@@ -75,7 +75,7 @@ impl<'a> GatewayProxy<'_, 'a> {
                 }
             }
             ChainFilter::Stream(stream) => self.route_stream(onward, server, *stream, &path, out),
-            ChainFilter::Unsimulated => {}
+            ChainFilter::AutoPassthrough | ChainFilter::Unsimulated => {}
         }
     }
 

@@ -58,6 +58,13 @@ pub enum Caveat {
 }
 
 impl Caveat {
+    /// The beginning of every caveat about the other clusters of the mesh.
+    pub const OTHER_CLUSTERS: &str = "Istio is set up for several clusters, but only this one is read";
+
+    pub fn is_about_other_clusters(&self) -> bool {
+        matches!(self, Self::Unsimulated(text) | Self::Gap(_, text) if text.starts_with(Self::OTHER_CLUSTERS))
+    }
+
     /// Returns the caveat that `WaypointPolicy` wraps, or else this one.
     pub fn without_waypoint(&self) -> &Self {
         if let Self::WaypointPolicy(caveat) = self { caveat } else { self }

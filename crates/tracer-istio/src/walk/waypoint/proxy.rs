@@ -222,9 +222,11 @@ impl<'a> WaypointProxy<'_, 'a> {
             ClusterEndpoints::Balanced(ready) if !ready.is_empty() => ready,
             _ => {
                 let end = reject(&path, Reason::NoHealthyUpstream, 503);
-                return hop::end_at_source(context, path, end, out);
+                hop::end_at_source(context, path.clone(), end, out);
+                Vec::new()
             }
         };
+        let first = out.len();
         // For the Services that it serves, the waypoint never uses the mesh mTLS of sidecars. An endpoint that does not
         // accept HBONE gets plaintext, unless a DestinationRule adds TLS (`buildWaypointTLSContext`).
         let mode = cluster.policy.and_then(|policy| policy.tls).map(|tls| tls.mode);
@@ -241,6 +243,7 @@ impl<'a> WaypointProxy<'_, 'a> {
             addresses.into_iter().partition(|endpoint| endpoint.encryption == HopEncryption::Hbone);
         self.open_tunnels(path.clone(), &tunnelled, out);
         hop::end_at_endpoints(context, &path, VisibleTarget::Endpoints, &direct, out);
+        hop::remote::add_for_tunnel(context, &path, cluster.service, first, out);
         if !names.is_empty() {
             hop::end_at_endpoints(
                 context,

@@ -157,7 +157,7 @@ fn listeners() -> Vec<Row> {
             TLS,
             "gateway-not-listening route-not-bound VirtualService shop/store, spec.tls",
         ),
-        row([gateway(&PASSTHROUGH.replace("PASS", "AUTO_PASS"))], TLS, "gap:gateway to-gateway"),
+        row([gateway(&PASSTHROUGH.replace("PASS", "AUTO_PASS"))], TLS, "gateway-handshake-failed server-name-unknown"),
     ]
 }
 

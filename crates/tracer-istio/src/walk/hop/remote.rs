@@ -1,0 +1,215 @@
+//! The hop to an endpoint in another cluster (`docs/clusters.md`). Its address is unknown, but the facts show its port,
+//! its security, and what the other cluster must accept.
+
+use crate::gap::GapKind;
+use crate::mesh::authorization::AccessDoubt;
+use crate::mesh::facts::{Labels, MtlsMode};
+use crate::mesh::index::{EndpointName, ServiceEndpoint, TlsModeLabel};
+use crate::mesh::peer_authentication::port_mtls_mode;
+use crate::mesh::proxy_scope::ProxyScope;
+use crate::mesh::registry::RegistryService;
+use crate::mesh::xds::client_tls::{HopEncryption, choose_for_endpoint};
+use crate::mesh::xds::cluster::{EAST_WEST_PORT, OutboundCluster};
+use crate::net::{Endpoint, HBONE_PORT, Name};
+use crate::verdict::{Class, Reason};
+use crate::walk::context::{CallContext, HopEndpoint, SourcePath, Trace, VisibleTarget};
+use crate::walk::outcome::{Caveat, Outcome, Outcomes};
+
+const TO_POD: &str = "a pod of another cluster on this network";
+const TO_GATEWAY: &str = "the east-west gateway of another network";
+
+/// The ways in which a proxy may reach the other clusters' pods of one Service.
+struct RemoteHop {
+    encryption: HopEncryption,
+    /// The peers, each with its port.
+    ways: Vec<(&'static str, u16)>,
+    /// What the call needs of the other cluster. `impact` reports every change of these caveats.
+    needs: Vec<Caveat>,
+}
+
+/// Adds the outcomes in which a sidecar or a gateway chooses an endpoint in another cluster
+/// (`EndpointsByNetworkFilter`). `out[first..]` has the outcomes of this cluster's endpoints.
+pub(in crate::walk) fn add_for_envoy<'a, T: Trace>(
+    context: &CallContext<'a>,
+    path: &SourcePath<'a, T>,
+    (scope, cluster): (&ProxyScope<'a>, &OutboundCluster<'a>),
+    first: usize,
+    out: &mut Outcomes,
+) {
+    let (index, service, subset) = (context.index, cluster.service, cluster.subset_labels());
+    if !index.may_have_remote_endpoints(scope.mesh, service, subset) {
+        return;
+    }
+    let by_name = || index.endpoints(service, cluster.port, context.as_of).iter().map(|own| own.port).min();
+    let port = cluster.port.target.or_else(by_name).unwrap_or(cluster.port.number);
+    let labels: Labels = service.selector.iter().chain(subset.into_iter().flat_map(Labels::iter)).cloned().collect();
+    let assumed = ServiceEndpoint {
+        ip: context.to.ip,
+        port,
+        pod: None,
+        labels: Some(&labels),
+        ready: true,
+        terminating: false,
+        is_draining: false,
+        tls_mode_label: TlsModeLabel::Yes,
+        account: None,
+        name: EndpointName::Host(&service.hostname),
+    };
+    let Some(choice) = choose_for_endpoint(scope, cluster, &assumed).first().copied() else { return };
+    let (has_mtls, is_near) = (choice.encryption == HopEncryption::MeshTls, index.is_on_own_network(subset));
+    // Without a gateway, istiod sends the pods' own addresses even for another network.
+    let mut ways = vec![(TO_POD, port)];
+    ways.extend((has_mtls && is_near != Some(true)).then_some((TO_GATEWAY, EAST_WEST_PORT)));
+    let mut needs = Vec::new();
+    if context.is_predicted() && first == out.len() {
+        needs = list_needs(context, scope, service, &labels, describe_endpoints(cluster));
+        let mode = port_mtls_mode(index, scope.mesh, &service.key.namespace, &labels, port);
+        let is_refused = !has_mtls && mode.mode == MtlsMode::Strict;
+        needs.extend(is_refused.then(|| to_gap(&format!("{} refuses the call, if it applies there too", mode.source))));
+    }
+    if !has_mtls {
+        needs.push(to_gap(&format!(
+            "without mutual TLS, the call reaches no pod behind an east-west gateway ({choice})"
+        )));
+    }
+    RemoteHop { encryption: choice.encryption, ways, needs }.add_outcomes(context, path, first, out);
+}
+
+/// The same for ztunnel or a waypoint, which reach other networks in a tunnel.
+pub(in crate::walk) fn add_for_tunnel<'a, T: Trace>(
+    context: &CallContext<'a>,
+    path: &SourcePath<'a, T>,
+    service: &RegistryService,
+    first: usize,
+    out: &mut Outcomes,
+) {
+    let Some(pod) = context.source.filter(|_| context.index.network().is_some()) else { return };
+    let scope = ProxyScope::new(context.index, pod, context.as_of);
+    let subset = path.decisions.cluster.as_ref().and_then(|cluster| cluster.subset_labels);
+    if !context.index.may_have_remote_endpoints(scope.mesh, service, subset) {
+        return;
+    }
+    let (mut path, mut needs) = (path.clone(), Vec::new());
+    if path.decisions.cluster.is_none() {
+        path.decisions.delivered_reason = Reason::AmbientHbone;
+    }
+    if context.is_predicted() && first == out.len() {
+        needs = list_needs(context, &scope, service, &service.selector, vec!["the label istio.io/global".to_owned()]);
+    }
+    let hop = RemoteHop { encryption: HopEncryption::Hbone, ways: vec![(TO_GATEWAY, HBONE_PORT)], needs };
+    hop.add_outcomes(context, &path, first, out);
+}
+
+impl RemoteHop {
+    /// If this cluster has endpoints, their verdict stands: the other clusters are assumed to be alike, or to have none.
+    /// A difference is then a caveat.
+    fn add_outcomes<'a, T: Trace>(
+        self,
+        context: &CallContext<'a>,
+        path: &SourcePath<'a, T>,
+        first: usize,
+        out: &mut Outcomes,
+    ) {
+        let Self { encryption, ways, needs: mut caveats } = self;
+        let is_delivered = |own: &Outcome| own.reason.class() != Class::Rejected;
+        if first < out.len() && !out[first..].iter().any(is_delivered) {
+            return;
+        }
+        let mut path = path.clone();
+        let describe = || {
+            let ways: Vec<_> = ways.iter().map(|(peer, port)| format!("port {port} of {peer}")).collect();
+            format!("to {}", ways.join(", or to "))
+        };
+        path.trace.add_step(context.proxy, describe, || "istiod merges the endpoints of all clusters");
+        let mut remote = Outcomes::new();
+        for (peer, port) in ways {
+            let (address, mut ends) = (Endpoint { port, ..context.to }, Outcomes::new());
+            let endpoint =
+                HopEndpoint { address, encryption, has_external_proxy: true, ..HopEndpoint::unknown(context) };
+            super::end_at_endpoints(context, &path, VisibleTarget::Unknown, &[endpoint], &mut ends);
+            if ends.iter().all(|own| own.reason == Reason::NetworkPolicyDenied) {
+                caveats.push(to_gap(&format!("network policies deny the client's egress to port {port} of {peer}")));
+            }
+            for end in ends {
+                match remote.iter_mut().find(|own| own.reason == end.reason) {
+                    Some(known) => add_caveats(known, &end.caveats),
+                    None => remote.push(end),
+                }
+            }
+        }
+        let local = &out[first..];
+        remote.retain(|own| {
+            local.is_empty() || is_delivered(own) && local.iter().any(|one| one.security == own.security)
+        });
+        out.extend(remote);
+        for outcome in &mut out[first..] {
+            add_caveats(outcome, &caveats);
+        }
+    }
+}
+
+fn add_caveats(outcome: &mut Outcome, caveats: &[Caveat]) {
+    for caveat in caveats {
+        if !outcome.caveats.contains(caveat) {
+            outcome.caveats.push(caveat.clone());
+        }
+    }
+}
+
+fn to_gap(what: &str) -> Caveat {
+    Caveat::Gap(GapKind::Unsimulated, format!("{}: {what}", Caveat::OTHER_CLUSTERS))
+}
+
+/// Describes what istiod and the proxy demand of an endpoint. istiod joins the Services of all clusters by port name.
+fn describe_endpoints(cluster: &OutboundCluster<'_>) -> Vec<String> {
+    let mut parts = vec![format!("a port named {:?}", cluster.port.name.as_str())];
+    let labels = cluster.subset_labels().into_iter().flat_map(Labels::iter);
+    parts.extend(labels.map(|(key, value)| format!("the label {key}={value}")));
+    if let Some(tls) = cluster.policy.and_then(|policy| policy.tls) {
+        parts.extend(tls.sni.iter().map(|name| format!("a route for the server name {name}")));
+        let names = &tls.subject_alt_names;
+        parts.extend((!names.is_empty()).then(|| format!("the identity {}", names.join(" or "))));
+    }
+    parts
+}
+
+/// Returns the caveats of a call that only other clusters can serve. Their pods have at least these `labels`, and get
+/// this cluster's policies if they share its istiod or its manifests.
+fn list_needs(
+    context: &CallContext<'_>,
+    scope: &ProxyScope<'_>,
+    service: &RegistryService,
+    labels: &Labels,
+    mut parts: Vec<String>,
+) -> Vec<Caveat> {
+    let (index, mesh, client, name) = (scope.index, scope.mesh, scope.proxy, service.display_name());
+    let aliases = &mesh.trust_domain_aliases;
+    parts.extend((!aliases.is_empty()).then(|| format!("our trust domain or {}", aliases.join(" or "))));
+    let mut needs = vec![to_gap(&format!(
+        "another cluster needs ready pods for {name} with {}, and must admit {}/ns/{}/sa/{}{}",
+        parts.join(" and "),
+        mesh.trust_domain,
+        client.key.namespace,
+        client.template.service_account,
+        index.network().map(|network| format!(" from the network {network}")).unwrap_or_default(),
+    ))];
+    let may_select = |selector: Option<&Labels>| {
+        selector.into_iter().flat_map(Labels::iter).all(|(key, value)| labels.get(key).is_none_or(|own| own == value))
+    };
+    let pod = Name::from(format!("possible pods of {name} in other clusters"));
+    for namespace in [&service.key.namespace, &mesh.root_namespace] {
+        for own in index.authorization_policies(namespace) {
+            if own.targets.is_empty() && !own.dry_run && may_select(own.selector.as_ref()) {
+                let (policy, pod) = (own.key.clone(), pod.clone());
+                needs.push(Caveat::AuthorizationPolicy { policy, pod, doubt: AccessDoubt::NotEvaluated });
+            }
+        }
+        let may_have_token = context.call.request.as_ref().is_none_or(|head| head.header("authorization").is_some());
+        for own in index.request_authentications(namespace) {
+            if may_have_token && own.targets.is_empty() && may_select(own.selector.as_ref()) {
+                needs.push(Caveat::UnknownToken { policy: own.key.clone(), pod: pod.clone() });
+            }
+        }
+    }
+    needs
+}
