@@ -124,7 +124,7 @@ impl TestPart {
                 Ok(tally)
             }
             Self::Slow => {
-                setup::ensure(workspace, &[&Part::TEST[..], &[Part::GrpcPeers]].concat())?;
+                setup::ensure(workspace, &[&Part::TEST[..], &[Part::GrpcPeers, Part::Istio]].concat())?;
                 let others = IGNORED_TESTS.map(|(_, program, tests)| format!("(binary(={program}) and {tests})"));
                 let filter = format!("not ({})", others.join(" or "));
                 nextest::run_tests(workspace, &["--tests", "--run-ignored=only"], &filter)

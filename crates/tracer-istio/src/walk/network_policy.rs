@@ -32,6 +32,8 @@ pub(super) fn check_hop<'a, T>(
         let (address, cluster) = (endpoint.address, path.decisions.cluster.as_ref());
         let is_entry = cluster.is_some_and(|cluster| cluster.service.registry == ServiceRegistry::ServiceEntry);
         let to = match (target, endpoint.pod) {
+            // No selector matches a pod or a gateway of another cluster.
+            (VisibleTarget::Unknown, _) if endpoint.has_external_proxy => WireEnd::Unresolved,
             (VisibleTarget::Unknown, _) if is_entry || context.destination == AddressOwner::External => {
                 WireEnd::Unresolved
             }
