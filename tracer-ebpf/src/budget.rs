@@ -137,6 +137,22 @@ pub extern "C" fn charge_connection(socket: *mut TrackedSocket, at: u64) -> u32 
     socket.is_quiet.into()
 }
 
+/// Returns whether a connect that has failed before its SYN gets its event. If not, counts it.
+///
+/// Such connects are cheap, so a loop makes very many. They are always sampled, and leave the credit to the container's
+/// other connections. They are part of no other flow, so the engine needs no marker.
+#[inline(always)]
+pub fn admit_failed_dial(socket: &SocketInfo) -> bool {
+    let Some(budget) = find(socket) else { return true };
+    renew(budget, ring::now());
+    budget.failures += 1;
+    let is_admitted = budget.failures <= backlog_limit().min(SAMPLES) || take_peer_sample(budget, socket);
+    if !is_admitted {
+        add(budget, shed::FAILED_CONNECTS);
+    }
+    is_admitted
+}
+
 /// Adds a quiet socket to a count of `shed`.
 #[unsafe(no_mangle)]
 #[inline(never)]

@@ -384,6 +384,12 @@ pub fn is_socket_alive(address: u64, cookie: u64) -> bool {
     }
 }
 
+/// Returns whether a system call holds the lock of the socket with this cookie, as connect(2) does until SYN_SENT.
+#[inline(always)]
+pub fn is_socket_locked(address: u64, cookie: u64) -> bool {
+    has_cookie_at(address, cookie) && read_at_address::<u32>(address, &SOCK__LOCK_OWNED) != Some(0)
+}
+
 /// Same as `is_socket_alive`, for a socket that had no cookie when the probes adopted it. This function identifies the
 /// socket by its ports, which stay the same until the socket is closed.
 #[inline(always)]
@@ -553,13 +559,13 @@ fn read_field<T: Default + Copy>(base: *const c_void, offset: &Global<u32>) -> T
 
 /// Converts an address in network byte order to `::ffff:a.b.c.d`, as two words in memory order.
 #[inline(always)]
-fn ipv4_mapped(address: u32) -> [u64; 2] {
+pub fn ipv4_mapped(address: u32) -> [u64; 2] {
     [0, u64::from(address) << 32 | 0xffff_0000]
 }
 
 #[inline(always)]
 #[expect(clippy::cast_ptr_alignment, reason = "`SocketInfo` puts both addresses at a multiple of 8")]
-fn write_address(to: &mut [u8; 16], words: [u64; 2]) {
+pub fn write_address(to: &mut [u8; 16], words: [u64; 2]) {
     let to = to.as_mut_ptr().cast::<u64>();
     // SAFETY: `SocketInfo::local` and `SocketInfo::remote` lie at offsets 24 and 40 of a structure of alignment 8.
     unsafe {

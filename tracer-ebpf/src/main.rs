@@ -8,6 +8,7 @@
 //! - `tracepoints`: the programs on TCP's tracepoints. They notice that a socket connects, opens, hangs or closes.
 //! - `connection`, `closing`: build the events for the programs in `tracepoints`. They also recover missed events. An
 //!   event is missed if a hook fires while its program is already running on the same CPU.
+//! - `dials`: connects that a load balancer in the socket layer translates or refuses.
 //! - `budget`: which sockets and failures of a container get events under load.
 //! - `first_bytes`: the programs on the cgroup of the pods, which read the first payload of a connection.
 //! - `dialogue`: what these programs do with later packets: note who spoke when.
@@ -36,6 +37,7 @@ mod budget;
 mod closing;
 mod connection;
 mod dialogue;
+mod dials;
 mod dns;
 mod drops;
 mod first_bytes;

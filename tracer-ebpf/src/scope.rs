@@ -232,7 +232,7 @@ pub fn is_internal(one: &[u8; 16], other: &[u8; 16]) -> bool {
 
 /// Returns whether the address is in 127.0.0.0/8 or in `::/120`, which has `::1` and the `::6` of Istio's proxies.
 #[inline(always)]
-fn is_loopback([first, second]: [u64; 2]) -> bool {
+pub fn is_loopback([first, second]: [u64; 2]) -> bool {
     first == 0 && (second << 24 == 0x7fff_ff00_0000_0000 || second << 8 == 0)
 }
 

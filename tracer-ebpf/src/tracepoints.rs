@@ -7,7 +7,7 @@ use aya_ebpf::macros::btf_tracepoint;
 use aya_ebpf::programs::BtfTracePointContext;
 use tracer_common::budget::shed;
 use tracer_common::dialogue::StallBody;
-use tracer_common::{ASSIGNED_COOKIE, SynRetransmitBody, kind};
+use tracer_common::{ASSIGNED_COOKIE, DialBody, SynRetransmitBody, kind};
 
 use crate::answers::to_ticks;
 use crate::kernel_structs::tcp_state::{CLOSE, ESTABLISHED, LISTEN, SYN_RECV, SYN_SENT};
@@ -15,7 +15,7 @@ use crate::kernel_structs::{Sock, TcpSock};
 use crate::live_sockets::{self, Entry, NewSocket, Stall, TrackedSocket};
 use crate::ring::{self, EventContext};
 use crate::untracked::{self, note_untracked};
-use crate::{budget, closing, connection, is_idle, scope};
+use crate::{budget, closing, connection, dials, is_idle, scope};
 
 /// Runs for every state change of a TCP socket. This program reports that connections open, fail or close.
 #[btf_tracepoint(function = "inet_sock_set_state")]
@@ -62,6 +62,11 @@ impl StateChange {
     fn handle(self, ctx: &BtfTracePointContext) {
         let Some(sk) = Sock::new(ctx.arg(0)) else { return };
         let known = live_sockets::find_socket(sk);
+        let mut dialled = DialBody { address: [0; 2], port: 0, has_failed: 0 };
+        // If the kernel has skipped the change to SYN_SENT, the socket's next change shows that it has sent a SYN.
+        if (known.is_none() || matches!(self, Self::Connecting)) && sk.existing_cookie() != 0 {
+            dials::take_dial(sk.existing_cookie(), &raw mut dialled);
+        }
         if known.is_none() && scope::is_known_outside(sk) {
             return;
         }
@@ -105,7 +110,7 @@ impl StateChange {
         }
         match self {
             Self::Connecting if entry == Entry::Spare => {}
-            Self::Connecting => track_connecting(socket),
+            Self::Connecting => track_connecting(socket, &dialled),
             Self::Accepted if entry != Entry::Known => connection::report_accept(socket, entry, tcp),
             // A connect looks like an accept if both sides connect at the same time, or if a socket connects to itself.
             Self::Connected | Self::Accepted => connection::report_connect(socket, entry, sk, tcp),
@@ -119,11 +124,12 @@ impl StateChange {
 /// This runs in the thread that called connect(2). Later hooks cannot find out which thread it was, so the thread is
 /// recorded here. The source port is not chosen yet (trap 1 in `docs/kernel.md`).
 #[inline(always)]
-fn track_connecting(socket: &mut TrackedSocket) {
+fn track_connecting(socket: &mut TrackedSocket, dialled: &DialBody) {
     let at = ring::now();
     socket.since = at;
     socket.info.tid = bpf_get_current_pid_tgid() as u32;
     budget::charge_connection(socket, at);
+    dials::compare(socket, dialled);
 }
 
 /// Keeps the error of a failed connect for `closing::report_late`. The application fetches it long before a scan.

@@ -154,6 +154,7 @@ impl PublicCode for EvidenceKind {
             Self::Unconfirmed => "unconfirmed",
             Self::Assumed => "assumed",
             Self::ServiceTranslated => "service-translated",
+            Self::PluginSetting => "plugin-setting",
             Self::NoSuccess => "no-success",
             Self::Masqueraded => "masqueraded",
             Self::Blind => "blind",

@@ -426,11 +426,17 @@ pub(crate) fn add_details(explanation: &str, record: &FlowRecord) -> String {
     }
 }
 
-/// Adds advice for the case that the client already does what the remedy asks for.
+/// Adds the setting of the network plugin, or advice for the case that the client already does what the remedy asks for.
 pub(crate) fn extend_remedy(remedy: &str, record: &FlowRecord) -> String {
     const TRANSLATED: &str = "If the client does connect to the Service, the network plugin replaces the Service's address \
                               before the sidecar sees it: in Cilium, set `socketLB.hostNamespaceOnly: true`.";
-    let may_be_translated = record.evidence.iter().any(|line| line.kind == EvidenceKind::ServiceTranslated);
+    let find = |kind| record.evidence.iter().find(|line| line.kind == kind);
+    if let Some(setting) = find(EvidenceKind::PluginSetting) {
+        return format!("{remedy} {}.", setting.text);
+    }
+    let blames_address = |cause| matches!(cause, &(verdict::Cause::TargetPortDialled | verdict::Cause::PortUndeclared));
+    let may_be_translated =
+        find(EvidenceKind::ServiceTranslated).is_some() && record.verdict.causes.iter().any(blames_address);
     if may_be_translated { format!("{remedy} {TRANSLATED}") } else { remedy.to_owned() }
 }
 

@@ -47,6 +47,7 @@ macro_rules! with_kernel_fields {
             SOCK__UID: "sock", "sk_uid", REQUIRED;
             SOCK__MARK: "sock", "sk_mark", Some("which sockets belong to ztunnel");
             SOCK__ERR: "sock", "sk_err", REQUIRED;
+            SOCK__LOCK_OWNED: "sock", "sk_lock.owned", Some("a connect that fails before its SYN, until the kernel reuses its socket");
             SOCK__CGROUP: "sock", "sk_cgrp_data.cgroup", NO_CGROUP;
             SOCK__ERR_SOFT: "sock", "sk_err_soft", Some("the error of a failed connect, if the kernel skipped the probe that reports the failure");
             SOCK__ERROR_QUEUE_HEAD: "sock", "sk_error_queue", NO_ICMP;

@@ -64,6 +64,17 @@ pub struct ConnectBody {
     pub error: u32,
 }
 
+/// Body of [`kind::DIAL`]: the address that an application gave to connect(2).
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct DialBody {
+    /// The address as in [`SocketInfo`], as two words in memory order.
+    pub address: [u64; 2],
+    pub port: u32,
+    /// 1 if the connect failed before SYN_SENT. Otherwise, the socket has got another remote address than this one.
+    pub has_failed: u32,
+}
+
 /// Body of [`kind::SYN_RETRANSMIT`].
 #[repr(C)]
 #[derive(Clone, Copy)]
@@ -179,7 +190,8 @@ pub mod kind {
     pub const WAIT: u32 = 9;
     /// The socket's container is past its budget. The body is empty.
     pub const SHED: u32 = 10;
-    pub const COUNT: u32 = 11;
+    pub const DIAL: u32 = 11;
+    pub const COUNT: u32 = 12;
 }
 
 /// Bits of `SocketInfo::flags`.
@@ -190,6 +202,8 @@ pub mod socket_flags {
     pub const PROXY_GROUP: u32 = 2;
     /// The socket is the node's own, and the programs on packets are not attached to its cgroup yet.
     pub const UNREAD: u32 = 4;
+    /// The probes saw the address that the application gave to connect(2), and it is the remote address.
+    pub const AS_DIALLED: u32 = 8;
 }
 
 /// The group of Istio's proxies. In the interception mode TPROXY, a sidecar runs as root, and always with this group.
@@ -326,6 +340,7 @@ const _: () = {
     assert!(size_of::<SocketInfo>() == 64);
     assert!(size_of::<EventHeader>() == 88);
     assert!(size_of::<Event<ConnectBody>>() == 112);
+    assert!(size_of::<Event<DialBody>>() == 112);
     assert!(size_of::<Event<SynRetransmitBody>>() == 104);
     assert!(size_of::<Event<AcceptBody>>() == 104);
     assert!(size_of::<Event<FirstBytesBody>>() == 96);

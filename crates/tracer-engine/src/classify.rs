@@ -23,6 +23,7 @@ mod unpushed_mtls;
 mod unresolved;
 
 pub(crate) use calls::{client_bytes, to_accepting_pod};
+pub(crate) use candidates::lacks_ready_endpoint;
 pub(crate) use gateway::{find_accepting_gateway, find_called_gateway, find_gateway};
 pub(crate) use older::{find_likely_service, is_older_tls};
 pub use predictor::FactsPredictor;
@@ -52,7 +53,7 @@ use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::net::{HBONE_PORT, Ktime};
 use tracer_istio::verdict::naming::{self, require_known_endpoints};
 use tracer_istio::verdict::{Basis, Cause, Class, Reason, Verdict};
-use tracer_istio::walk::outcome::{Caveat, HopBytes, Outcome};
+use tracer_istio::walk::outcome::{Call, Caveat, HopBytes, Outcome};
 use translation::{Translation, Translations};
 
 #[derive(Clone, Copy, Debug)]
@@ -134,6 +135,11 @@ impl Classifier {
     /// Returns a predictor, which uses the facts to answer the questions of `FlowTable` about proxies and their routes.
     pub fn predictor<'a>(&'a mut self, index: &'a Index) -> FactsPredictor<'a> {
         FactsPredictor { index, cache: &mut self.cache, first_bytes: self.config.first_bytes }
+    }
+
+    /// Returns the outcomes of an observed call.
+    pub(crate) fn simulate(&mut self, index: &Index, call: &Call, as_of: Ktime) -> Arc<[Outcome]> {
+        self.cache.outcomes(index, call, as_of)
     }
 
     /// Decides whether to report the flow now, and with which verdict.
@@ -414,7 +420,7 @@ impl FlowAnalysis<'_, '_> {
 
     fn classification(&self, remaining: &Candidates<'_>) -> Box<Classification> {
         let verdict = self.verdict_on(remaining);
-        let translated = self.translation.as_ref().and_then(|translation| translation.describe(&verdict));
+        let translated = self.translation.as_ref().map(Translation::describe);
         let mut classification =
             Box::new(Classification::new(self.index, verdict, self.reporter, self.flow, &self.evidence, remaining));
         classification.evidence.extend(translated);

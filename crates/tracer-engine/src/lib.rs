@@ -21,6 +21,7 @@ mod ambient;
 mod conclude;
 pub mod explain;
 pub mod record;
+mod failed_dials;
 mod lookups;
 mod missing_facts;
 mod network_policy;
@@ -28,6 +29,7 @@ mod noise;
 mod proxy_logs;
 mod shedding;
 mod sidecar_address;
+mod socket_balancing;
 mod stale_address;
 mod writer;
 
@@ -44,8 +46,8 @@ use record::{DropsRecord, FactsRecord, FlowEnd, FlowId, FlowOutcome, Record};
 use shedding::ShedTallies;
 use sidecar_address::{NetnsAddresses, is_call_to_sidecar_address};
 use socket::{
-    CgroupOwner, ConntrackFull, DropCount, DroppedSegment, KernelEvent, LookupEvent, ShedEvent, Socket, SocketChange,
-    SocketEvent,
+    CgroupOwner, ConntrackFull, DialEvent, DropCount, DroppedSegment, KernelEvent, LookupEvent, ShedEvent, Socket,
+    SocketChange, SocketEvent,
 };
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -66,6 +68,8 @@ pub struct Engine {
     classifier: Classifier,
     failures: FailureTracker,
     lookups: LookupJudge,
+    failed_dials: failed_dials::FailedDials,
+    balancing: socket_balancing::SocketBalancing,
     shed_tallies: ShedTallies,
     missing_facts: MissingFacts,
     policies: PolicyJudge,
@@ -100,6 +104,8 @@ pub enum Input {
     Lookup(LookupEvent),
     /// A container is past its budget, so some of its sockets or failures have no events.
     Shed(ShedEvent),
+    /// A connect was translated, or has failed before its SYN.
+    Dial(DialEvent),
     /// A change of the cluster that became known at `at`.
     Facts {
         at: Ktime,
@@ -194,6 +200,7 @@ impl From<KernelEvent> for Input {
             KernelEvent::ConntrackFull(full) => Input::ConntrackFull(full),
             KernelEvent::Lookup(event) => Input::Lookup(event),
             KernelEvent::Shed(event) => Input::Shed(event),
+            KernelEvent::Dial(event) => Input::Dial(event),
         }
     }
 }
@@ -224,6 +231,8 @@ impl Engine {
             }),
             failures: FailureTracker::default(),
             lookups: LookupJudge::default(),
+            failed_dials: failed_dials::FailedDials::default(),
+            balancing: socket_balancing::SocketBalancing::default(),
             shed_tallies: ShedTallies::default(),
             missing_facts: MissingFacts::default(),
             policies: PolicyJudge::default(),
@@ -282,6 +291,11 @@ impl Engine {
                 self.judge_lookup(event.into(), self.now, false, emit);
             }
             Input::Shed(event) => self.apply_shed_event(event, emit),
+            Input::Dial(event) if event.replacement.is_some() => self.balancing.note_translation(&event),
+            Input::Dial(event) => {
+                self.advance(event.at, emit);
+                self.judge_failed_dial(&event, self.now, false, emit);
+            }
             Input::DropCount(DropCount { at, reason, between, count }) => {
                 self.advance(at, emit);
                 let identity = |ip| self.index.resolve(ip, at);
@@ -323,13 +337,19 @@ impl Engine {
         while let Some((at, lookup)) = self.lookups.pop_due(Ktime(u64::MAX)) {
             self.judge_lookup(lookup, at, true, emit);
         }
+        self.judge_waiting_dials(self.now, true, emit);
         self.report_shedding(Ktime(u64::MAX), emit);
     }
 
     /// Returns when the engine needs the next `Input::Tick`.
     pub fn next_tick(&self) -> Option<Ktime> {
-        let due =
-            [self.flows.next_due(), self.failures.next_due(), self.lookups.next_due(), self.shed_tallies.next_due()];
+        let due = [
+            self.flows.next_due(),
+            self.failures.next_due(),
+            self.lookups.next_due(),
+            self.failed_dials.next_due(),
+            self.shed_tallies.next_due(),
+        ];
         due.into_iter().flatten().min()
     }
 
@@ -478,6 +498,7 @@ impl Engine {
         while let Some((at, lookup)) = self.lookups.pop_due(self.now) {
             self.judge_lookup(lookup, at, false, emit);
         }
+        self.judge_waiting_dials(self.now, false, emit);
         self.report_shedding(self.now, emit);
         // If the kernel drops a SYN from another node, this node has no socket of the connection. Such an attempt also
         // gets a record.

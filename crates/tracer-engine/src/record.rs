@@ -414,8 +414,10 @@ pub enum EvidenceKind {
     Unconfirmed,
     /// The verdict rests on an assumption, because the facts lack a part of the mesh's configuration.
     Assumed,
-    /// The client may have called a Service, whose address the network plugin replaced in `connect()`.
+    /// The client has or may have called a Service, whose address the network plugin replaced in `connect()`.
     ServiceTranslated,
+    /// The setting of the network plugin that causes the verdict, and the value that repairs it.
+    PluginSetting,
     /// The client's address may be that of a node or gateway which forwarded the connection.
     Masqueraded,
     /// NetworkPolicies deny a connection of this flow.

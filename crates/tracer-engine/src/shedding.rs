@@ -97,7 +97,12 @@ impl ShedTally {
 }
 
 impl Engine {
-    pub(crate) fn apply_shed_event(&mut self, event: ShedEvent, emit: &mut impl FnMut(Record)) {
+    pub(crate) fn apply_shed_event(&mut self, mut event: ShedEvent, emit: &mut impl FnMut(Record)) {
+        // A container's first connect may have failed before it got an address.
+        if event.ip.is_unspecified() {
+            event.ip =
+                *self.failed_dials.find_addresses(&self.index, event.cgroup, self.now).first().unwrap_or(&event.ip);
+        }
         // Only such an event is in order with those of the sockets. Counts can overtake them.
         if event.casts_doubt {
             self.advance(event.at, emit);

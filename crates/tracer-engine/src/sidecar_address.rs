@@ -6,8 +6,8 @@
 use crate::classify::connect_outcome;
 use crate::flow::FlowTable;
 use crate::record::{
-    EvidenceKind, EvidenceLine, FlowId, FlowOutcome, FlowRecord, LegKind, LegRecord, Reporter, SeenFrom, Simulation,
-    Traffic, VerdictScope,
+    Attribution, EvidenceKind, EvidenceLine, FlowId, FlowOutcome, FlowRecord, LegKind, LegRecord, Party, Reporter,
+    SeenFrom, Simulation, Traffic, VerdictScope,
 };
 use crate::socket::{Socket, SocketChange, SocketEvent, Transparency};
 use rustc_hash::FxHashMap;
@@ -15,10 +15,10 @@ use smallvec::SmallVec;
 use std::net::IpAddr;
 use tracer_istio::mesh::facts::Enrolment;
 use tracer_istio::mesh::index::{AddressOwner, Index};
-use tracer_istio::net::{Endpoint, NetNs, SocketOrigin, ZTUNNEL_MARK};
+use tracer_istio::net::{Endpoint, Ktime, NetNs, SocketOrigin, ZTUNNEL_MARK};
 use tracer_istio::party::party;
 use tracer_istio::verdict::sidecar_address::{cause_by_port, is_sidecar_address};
-use tracer_istio::verdict::{Basis, Causes, Class, Reason, Security, Verdict};
+use tracer_istio::verdict::{Basis, Cause, Causes, Class, Reason, Security, Verdict};
 use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, Component};
 
 /// The kernel reuses the numbers of network namespaces, so a node stays far below this limit.
@@ -67,11 +67,11 @@ impl NetnsAddresses {
         }
         let ip = *self.0.get(&socket.owner.netns)?;
         let owner = index.socket_owner(SocketOrigin { ip, ..socket.origin() }, *at);
-        let (from, has_sidecar) = match owner {
+        let has_sidecar = match owner {
             AddressOwner::Pod(pod) => {
-                (CallSource::Pod(pod.key.clone()), matches!(*pod.enrolment, Enrolment::Sidecar(_)))
+                matches!(*pod.enrolment, Enrolment::Sidecar(_))
             }
-            AddressOwner::Unknown(_) if flows.has_proxy_for(ip) => (CallSource::Ip(ip), true),
+            AddressOwner::Unknown(_) if flows.has_proxy_for(ip) => true,
             _ => return None,
         };
         let (outcome, kind, text) = match change {
@@ -82,48 +82,68 @@ impl NetnsAddresses {
             _ => return None,
         };
         let to = socket.remote;
-        let (sends, circumstances) = (ClientBytes::Unknown, Circumstances::default());
-        let call = Call { from, to, sends, uid: None, request: None, circumstances };
-        Some(FlowRecord {
-            at: *at,
-            id: FlowId(flows.take_serial()),
-            reporter: Reporter::Source,
-            client: party(Endpoint::new(ip, socket.local.port), owner, None),
-            client_unconfirmed: false,
-            server: party(to, AddressOwner::External, None),
-            verdict: Verdict {
-                class: Class::Rejected,
-                reason: Some(Reason::SidecarAddressDialled),
-                causes: Causes::from_iter(cause_by_port(to.port)),
-                kernel: None,
-                security: Security::Unknown,
-                basis: Basis::Observed,
-                candidates: Vec::new(),
-            },
-            ended_at: Some(Component::Source),
-            symptom: None,
-            handshake: None,
-            seen_from: SeenFrom::Start,
-            traffic: Traffic::App,
-            legs_ambiguous: false,
-            scope: VerdictScope::Connection,
-            revises: None,
-            outcome,
-            connect: None,
-            bytes_sent: 0,
-            bytes_received: 0,
-            syn_retransmits: 0,
-            legs: vec![LegRecord { kind: LegKind::App, client: socket.local, server: to, outcome, reset_by: None }],
-            evidence: vec![EvidenceLine { kind, leg: LegKind::App, text: text.into() }],
-            drops: Vec::new(),
-            events_lost: 0,
-            proxy_logs: Vec::new(),
-            simulation: Simulation { as_of: *at, calls: SmallVec::from_buf([call]), remaining: SmallVec::new() },
-            failure: None,
-            gateway: None,
-            lookup: None,
-            reads_dns: false,
-        })
+        let parties =
+            [party(Endpoint::new(ip, socket.local.port), owner, None), party(to, AddressOwner::External, None)];
+        let leg = LegRecord { kind: LegKind::App, client: socket.local, server: to, outcome, reset_by: None };
+        let line = EvidenceLine { kind, leg: LegKind::App, text: text.into() };
+        let record = record_at_source(*at, parties, (Reason::SidecarAddressDialled, cause_by_port(to.port)), leg, line);
+        Some(FlowRecord { id: FlowId(flows.take_serial()), ..record })
+    }
+}
+
+/// Returns the record of a rejected call that has not left its pod. The caller sets the ID.
+pub(crate) fn record_at_source(
+    at: Ktime,
+    [client, server]: [Party; 2],
+    (reason, cause): (Reason, Option<Cause>),
+    leg: LegRecord,
+    line: EvidenceLine,
+) -> FlowRecord {
+    let from = match &client.identity {
+        Attribution::Pod(identity) => CallSource::Pod(identity.pod.clone()),
+        _ => CallSource::Ip(client.ip),
+    };
+    let (sends, circumstances) = (ClientBytes::Unknown, Circumstances::default());
+    let call = Call { from, to: leg.server, sends, uid: None, request: None, circumstances };
+    FlowRecord {
+        at,
+        id: FlowId(0),
+        reporter: Reporter::Source,
+        client,
+        client_unconfirmed: false,
+        server,
+        verdict: Verdict {
+            class: Class::Rejected,
+            reason: Some(reason),
+            causes: Causes::from_iter(cause),
+            kernel: None,
+            security: Security::Unknown,
+            basis: Basis::Observed,
+            candidates: Vec::new(),
+        },
+        ended_at: Some(Component::Source),
+        symptom: None,
+        handshake: None,
+        seen_from: SeenFrom::Start,
+        traffic: Traffic::App,
+        legs_ambiguous: false,
+        scope: VerdictScope::Connection,
+        revises: None,
+        outcome: leg.outcome,
+        connect: None,
+        bytes_sent: 0,
+        bytes_received: 0,
+        syn_retransmits: 0,
+        legs: vec![leg],
+        evidence: vec![line],
+        drops: Vec::new(),
+        events_lost: 0,
+        proxy_logs: Vec::new(),
+        simulation: Simulation { as_of: at, calls: SmallVec::from_buf([call]), remaining: SmallVec::new() },
+        failure: None,
+        gateway: None,
+        lookup: None,
+        reads_dns: false,
     }
 }
 

@@ -28,6 +28,19 @@ pub enum KernelEvent {
     ConntrackFull(ConntrackFull),
     Lookup(LookupEvent),
     Shed(ShedEvent),
+    Dial(DialEvent),
+}
+
+/// A connect that did not go to the address that the application dialled (`docs/kernel.md#dials`).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DialEvent {
+    pub at: Ktime,
+    pub cookie: Cookie,
+    pub owner: SocketOwner,
+    pub dialled: Endpoint,
+    /// The address that the socket got instead. Its other events follow. `None` if the connect failed before its SYN, which
+    /// the probes notice up to a second later.
+    pub replacement: Option<Endpoint>,
 }
 
 /// The node's conntrack table has just dropped packets, because it was full.
@@ -58,6 +71,7 @@ impl KernelEvent {
             KernelEvent::ConntrackFull(full) => full.at,
             KernelEvent::Lookup(event) => event.at,
             KernelEvent::Shed(event) => event.at,
+            KernelEvent::Dial(event) => event.at,
         }
     }
 }
@@ -95,6 +109,8 @@ pub struct SocketOwner {
     /// sidecar in the interception mode TPROXY runs as root, so only the group identifies it.
     pub has_proxy_group: bool,
     pub transparency: Transparency,
+    /// Whether the probes saw that the application itself dialled the remote address.
+    pub is_as_dialled: bool,
 }
 
 /// The option `IP_TRANSPARENT`, with which a socket can use an address or port that is not its process's own.

@@ -98,6 +98,7 @@ fn cgroups_of(events: &[KernelEvent]) -> impl Iterator<Item = CgroupId> {
     events.iter().filter_map(|event| match event {
         KernelEvent::Socket(event) => Some(event.socket.owner.cgroup),
         KernelEvent::Lookup(event) => Some(event.socket.owner.cgroup),
+        KernelEvent::Dial(event) => Some(event.owner.cgroup),
         KernelEvent::Shed(event) => Some(event.cgroup),
         KernelEvent::Dropped(_)
         | KernelEvent::DropCount(_)

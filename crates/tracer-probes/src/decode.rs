@@ -13,12 +13,12 @@ use std::net::{IpAddr, Ipv6Addr};
 use thiserror::Error;
 use tracer_common::dialogue::{AnswerBody, StallBody, WaitBody};
 use tracer_common::{
-    AcceptBody, CloseBody, ConnectBody, DropBody, Event, EventHeader, FirstBytesBody, OpenBody, SocketInfo,
+    AcceptBody, CloseBody, ConnectBody, DialBody, DropBody, Event, EventHeader, FirstBytesBody, OpenBody, SocketInfo,
     SynRetransmitBody, TCP_LISTEN, close_flags, connect_flags, direction, kind, tcp_flags,
 };
 use tracer_engine::socket::{
-    Close, ConnectError, Direction, DroppedSegment, FinSender, Handshake, KernelEvent, Reset, Segment, ShedCounts,
-    ShedEvent, Socket, SocketChange, SocketEvent, SocketOwner, Transparency, Unreachable,
+    Close, ConnectError, DialEvent, Direction, DroppedSegment, FinSender, Handshake, KernelEvent, Reset, Segment,
+    ShedCounts, ShedEvent, Socket, SocketChange, SocketEvent, SocketOwner, Transparency, Unreachable,
 };
 use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, NetNs};
 
@@ -128,6 +128,12 @@ impl Decoder {
                 let marker = ShedEvent { at, netns, cgroup, ip, counts, casts_doubt: true, hides_peers: false };
                 return Ok(Some(KernelEvent::Shed(marker)));
             }
+            EventKind::Dial => {
+                let dialled = body.endpoint(offset_of!(DialBody, address), offset_of!(DialBody, port));
+                let replacement = (body.u32(offset_of!(DialBody, has_failed)) == 0).then_some(socket.remote);
+                let Socket { cookie, owner, .. } = socket;
+                return Ok(Some(KernelEvent::Dial(DialEvent { at, cookie, owner, dialled, replacement })));
+            }
             EventKind::Drop => return Ok(Some(KernelEvent::Dropped(self.decode_drop(&body, at, &socket)))),
         };
         Ok(Some(KernelEvent::Socket(SocketEvent { at, socket, change })))
@@ -155,7 +161,7 @@ impl Decoder {
 
 /// Returns the time of a record that the probes emit at once. A close or a failed connect can be seconds late.
 pub(crate) fn find_prompt_time(bytes: &[u8]) -> Option<Ktime> {
-    let is_prompt = !matches!(claimed_kind(bytes)?, EventKind::Close | EventKind::Connect);
+    let is_prompt = !matches!(claimed_kind(bytes)?, EventKind::Close | EventKind::Connect | EventKind::Dial);
     is_prompt.then(|| Ktime(WireBytes(bytes).u64(offset_of!(EventHeader, at))))
 }
 
@@ -195,6 +201,7 @@ fn parse_kind(kind: u32) -> Result<EventKind, DecodeError> {
         kind::STALL => Ok(EventKind::Stall),
         kind::WAIT => Ok(EventKind::Wait),
         kind::SHED => Ok(EventKind::Shed),
+        kind::DIAL => Ok(EventKind::Dial),
         other => Err(DecodeError::Kind(other)),
     }
 }
@@ -216,6 +223,7 @@ fn size_of_body(kind: EventKind) -> usize {
         EventKind::Answer => size_of::<AnswerBody>(),
         EventKind::Stall => size_of::<StallBody>(),
         EventKind::Wait => size_of::<WaitBody>(),
+        EventKind::Dial => size_of::<DialBody>(),
         EventKind::Shed => 0,
     }
 }
@@ -234,6 +242,7 @@ fn decode_socket(header: &WireBytes<'_>) -> Socket {
             mark: header.u32(SOCKET + offset_of!(SocketInfo, mark)),
             cgroup: CgroupId(header.u64(SOCKET + offset_of!(SocketInfo, cgroup))),
             has_proxy_group: has_flag(tracer_common::socket_flags::PROXY_GROUP),
+            is_as_dialled: has_flag(tracer_common::socket_flags::AS_DIALLED),
             transparency: if has_flag(tracer_common::socket_flags::TRANSPARENT) {
                 Transparency::On
             } else {

@@ -20,6 +20,8 @@ pub enum EventKind {
     Wait,
     /// A container is past its budget.
     Shed,
+    /// A connect that was translated, or that failed before its SYN.
+    Dial,
 }
 
 impl EventKind {
@@ -35,6 +37,7 @@ impl EventKind {
         Self::Stall,
         Self::Wait,
         Self::Shed,
+        Self::Dial,
     ];
 
     /// Returns the name of the kind in metric labels.
@@ -51,6 +54,7 @@ impl EventKind {
             Self::Stall => "stall",
             Self::Wait => "wait",
             Self::Shed => "shed",
+            Self::Dial => "dial",
         }
     }
 }

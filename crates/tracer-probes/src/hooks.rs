@@ -38,10 +38,12 @@ pub(super) enum AttachPoint {
     /// Attached to nothing. The daemon runs it by a system call.
     OnDemand,
     Cgroup(CgroupSkbAttachType),
+    /// A hook in connect(2), by its `enum bpf_attach_type`. `connect_hooks` decides when the program is attached.
+    Connect(u32),
 }
 
 /// All hooks. Their programs do nothing until the last one is attached. The target of a jump comes after its source.
-pub(super) const HOOKS: [Hook; 11] = [
+pub(super) const HOOKS: [Hook; 14] = [
     RETRANSMIT,
     ERROR_REPORT,
     FIRST_BYTES_SENT,
@@ -53,6 +55,9 @@ pub(super) const HOOKS: [Hook; 11] = [
     WAITING_REQUESTS,
     DNS_RECEIVED,
     DNS_SENT,
+    CONNECT4,
+    CONNECT6,
+    FAILED_DIALS,
 ];
 
 /// The hook for state changes.
@@ -73,6 +78,8 @@ pub(super) const DNS: [&str; 2] = [DNS_RECEIVED.name, DNS_SENT.name];
 pub(super) const GONE_SOCKET_SCAN: &str = "gone_sockets";
 /// The scan for requests that hang.
 pub(super) const WAIT_SCAN: &str = "waiting_requests";
+/// The scan for connects that have failed before their SYN.
+pub(super) const DIAL_SCAN: &str = "failed_dials";
 
 /// A program on packets that another one starts, through a map of programs. Each attached program costs every packet.
 pub(super) struct Jump {
@@ -256,6 +263,37 @@ const WAITING_REQUESTS: Hook = Hook {
     point: AttachPoint::OnDemand,
     required: false,
     without: "a request that hangs, until its client gives up, and some closes on a busy CPU",
+};
+
+/// `tcp_v4_pre_connect`, before the program of a load balancer on a higher cgroup replaces the address or refuses it.
+///
+/// Misses: the errno, the node's own processes, and the second after the load balancer has attached its program.
+/// Requirements: as for `cgroup_skb/egress`. Since 5.12, for compare-and-swap; on arm64 since 5.18.
+const CONNECT4: Hook = Hook {
+    name: "cgroup/connect4",
+    program: "dial4",
+    point: AttachPoint::Connect(10),
+    required: false,
+    without: "IPv4 connects that a network plugin translates or refuses before their SYN",
+};
+
+/// The same for `tcp_v6_pre_connect`, which also gets the IPv4 connects of IPv6 sockets.
+const CONNECT6: Hook = Hook {
+    name: "cgroup/connect6",
+    program: "dial6",
+    point: AttachPoint::Connect(11),
+    required: false,
+    without: "connects of IPv6 sockets that a network plugin translates or refuses before their SYN",
+};
+
+/// Scans for connects that `CONNECT4` or `CONNECT6` has seen, and that have ended before SYN_SENT. The daemon runs it like
+/// `GONE_SOCKETS`. Since 5.13.
+const FAILED_DIALS: Hook = Hook {
+    name: DIAL_SCAN,
+    program: DIAL_SCAN,
+    point: AttachPoint::OnDemand,
+    required: false,
+    without: "connects that a network plugin refuses before their SYN, until 256 further connects have followed",
 };
 
 impl HookStatus {

@@ -6,6 +6,7 @@ mod btf;
 mod budgets;
 mod cgroup_mount;
 mod cgroups;
+mod connect_hooks;
 mod conntrack;
 pub mod decode;
 pub mod dns;
@@ -127,14 +128,13 @@ pub struct HookStatus {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HookState {
+    /// Also a hook on connect(2) that is ready, and waits for a load balancer there.
     Attached,
     /// Turned off by configuration.
     Off,
     /// Not available here. `why` is one line, with the kernel's own message if there is one. The full messages are
     /// logged at level debug.
-    Absent {
-        why: String,
-    },
+    Absent { why: String },
 }
 
 /// A field that is missing from a structure of this kernel.
@@ -294,8 +294,21 @@ impl Probes {
         run.map(drop).map_err(|error| ProbeError::failed("look for requests that hang")(error.to_string()))
     }
 
+    /// Follows the other programs on connect(2), and scans for connects that have failed before their SYN. Their events
+    /// arrive through `Probes::read`. Call this about once a second. It can change the states of `hooks`.
+    pub fn watch_dials(&mut self) -> Result<(), ProbeError> {
+        self.hooks.update_connect_hooks();
+        self.find_failed_dials()
+    }
+
+    fn find_failed_dials(&self) -> Result<(), ProbeError> {
+        let run = self.hooks.run_on_demand(hooks::DIAL_SCAN, [0, 0]).transpose();
+        run.map(drop).map_err(|error| ProbeError::failed("look for refused connects")(error.to_string()))
+    }
+
     /// Reports the late closes and failed connects at once, as is needed before `detach`.
     pub fn flush_late_events(&self) -> Result<(), ProbeError> {
+        self.find_failed_dials()?;
         // A connect that has ended without a packet must look gone in two scans.
         self.find_waiting_requests()?;
         #[expect(clippy::disallowed_methods, reason = "a connect that is just beginning looks gone for a moment")]

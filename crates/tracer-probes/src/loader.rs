@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use aya::maps::{Array, Map, MapData, PerCpuArray, ProgramArray, RingBuf};
 use aya::programs::iter::Iter;
-use aya::programs::{BtfTracePoint, CgroupSkb, Program, ProgramError, ProgramFd, RawTracePoint};
+use aya::programs::{BtfTracePoint, CgroupSkb, CgroupSockAddr, Program, ProgramError, ProgramFd, RawTracePoint};
 use aya::{Btf, Ebpf, EbpfLoader, Endianness, RawTracePointRunOptions, TestRun, include_bytes_aligned};
 use aya_log::EbpfLogger;
 use tracer_common::{ABSENT, KERNEL_FIELDS, KernelField, NO_SOCKET_ARRAY};
 
 use super::btf::KernelTypes;
 use super::budgets::{BudgetMap, LagLimit};
+use super::connect_hooks::ConnectHook;
 use super::dns::{self, DnsMaps};
 use super::drops::{DropMaps, DropReasons};
 use super::hooks::{self, AttachPoint, HOOKS, Hook};
@@ -185,7 +186,7 @@ impl HookSet {
             })
         };
         let mut statuses = Vec::with_capacity(HOOKS.len());
-        let (mut open_sockets, mut packets) = (None, PacketHooks::default());
+        let (mut open_sockets, mut packets, mut connects) = (None, PacketHooks::default(), Vec::new());
         for hook in &HOOKS {
             let state = match (hook.point, &cgroup) {
                 (AttachPoint::Tracepoint(name), _) => match layout.why_useless(name) {
@@ -211,7 +212,12 @@ impl HookSet {
                         },
                     }
                 }
-                (AttachPoint::Cgroup(_), Err(state)) => state.clone(),
+                (AttachPoint::Connect(attach_type), Ok(_)) => {
+                    let program: &mut CgroupSockAddr = find_program(&mut object, hook)?;
+                    let loaded = program.load().and_then(|()| Ok(program.fd()?.try_clone()?));
+                    hook_state(hook, loaded.map(|fd| connects.push(ConnectHook::new(hook.name, fd, attach_type))))
+                }
+                (AttachPoint::Cgroup(_) | AttachPoint::Connect(_), Err(state)) => state.clone(),
             };
             statuses.push(hook.status(state)?);
         }
@@ -221,20 +227,21 @@ impl HookSet {
             version: take_map(&mut object, "SCOPE_VERSION")?,
             skipped: take_map(&mut object, "SKIPPED")?,
         };
-        let cgroups = SharedCgroups::new(places, caches, packets, cgroup.ok());
+        let cgroups = SharedCgroups::new(places, caches, packets, connects, cgroup.ok());
         let scope = TraceScope::open(take_map(&mut object, "SCOPE")?, cgroups.clone(), config)
             .map_err(|error| ProbeError::failed("set the addresses to trace")(error.to_string()))?;
         active.set(0, 1, 0).map_err(|error| ProbeError::failed("start the probes")(error.to_string()))?;
-        Ok(LoadedProbes {
-            hooks: Self { object: Some(object), active, cgroups, statuses },
-            maps,
-            drops,
-            dns,
-            budgets,
-            lag_limit,
-            scope,
-            open_sockets,
-        })
+        let mut hooks = Self { object: Some(object), active, cgroups, statuses };
+        hooks.update_connect_hooks();
+        Ok(LoadedProbes { hooks, maps, drops, dns, budgets, lag_limit, scope, open_sockets })
+    }
+
+    pub(super) fn update_connect_hooks(&mut self) {
+        for hook in self.cgroups.lock().update_connect_hooks() {
+            if let Some(status) = self.statuses.iter_mut().find(|status| status.name == hook.name) {
+                status.state = hook.state.clone();
+            }
+        }
     }
 
     /// Scans one slice of the tracked sockets and returns how many were gone. Returns `None` if there is no such slice

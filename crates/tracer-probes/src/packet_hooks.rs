@@ -13,7 +13,8 @@ use aya::programs::{CgroupSkbAttachType, ProgramFd};
 
 #[derive(Debug, Default)]
 pub(super) struct PacketHooks {
-    programs: Vec<(ProgramFd, CgroupSkbAttachType)>,
+    /// Each program with its `enum bpf_attach_type`.
+    programs: Vec<(ProgramFd, u32)>,
     /// The links of the programs, by the path and the id of their cgroup.
     links: BTreeMap<(PathBuf, u64), Vec<OwnedFd>>,
 }
@@ -30,6 +31,10 @@ struct LinkAttributes {
 impl PacketHooks {
     /// Adds a program, if it can be attached to this cgroup. It stays detached until the next call of `attach_to`.
     pub(super) fn add(&mut self, program: ProgramFd, direction: CgroupSkbAttachType, cgroup: &Path) -> io::Result<()> {
+        let direction = match direction {
+            CgroupSkbAttachType::Ingress => 0,
+            CgroupSkbAttachType::Egress => 1,
+        };
         drop(create_link(&program, direction, &File::open(cgroup)?)?);
         self.programs.push((program, direction));
         Ok(())
@@ -60,12 +65,8 @@ impl PacketHooks {
 
 /// A link leaves the cgroup's other programs in place, and ends with its descriptor. aya would need the program itself
 /// for this, which belongs to another thread.
-fn create_link(program: &ProgramFd, direction: CgroupSkbAttachType, cgroup: &File) -> io::Result<OwnedFd> {
+pub(super) fn create_link(program: &ProgramFd, attach_type: u32, cgroup: &File) -> io::Result<OwnedFd> {
     const BPF_LINK_CREATE: i32 = 28;
-    let attach_type = match direction {
-        CgroupSkbAttachType::Ingress => 0,
-        CgroupSkbAttachType::Egress => 1,
-    };
     let attributes =
         LinkAttributes { program: program.as_fd().as_raw_fd(), cgroup: cgroup.as_raw_fd(), attach_type, flags: 0 };
     // SAFETY: the kernel only reads `attributes`, which lives during the call.

@@ -12,6 +12,7 @@ use aya::maps::{HashMap, MapData};
 use tracer_common::cgroup_scope;
 use tracer_istio::net::{CgroupId, Ktime};
 
+use super::connect_hooks::ConnectHook;
 use super::packet_hooks::PacketHooks;
 use super::scope_caches::ScopeCaches;
 use super::{NodeCgroups, cgroups};
@@ -31,6 +32,7 @@ pub(super) struct TracedCgroups {
     keys: Vec<u64>,
     caches: ScopeCaches,
     hooks: PacketHooks,
+    connect_hooks: Vec<ConnectHook>,
     /// The path and the id of the mounted root, if programs on packets can be attached.
     mount: Option<(PathBuf, u64)>,
     node: Option<NodeCgroups>,
@@ -44,11 +46,22 @@ impl SharedCgroups {
         map: Option<HashMap<MapData, u64, u8>>,
         caches: ScopeCaches,
         hooks: PacketHooks,
+        connect_hooks: Vec<ConnectHook>,
         mount: Option<PathBuf>,
     ) -> Self {
         let mount = mount.and_then(|path| fs::metadata(&path).ok().map(|folder| (path, folder.ino())));
         let (keys, callers) = (Vec::new(), Vec::new());
-        let traced = TracedCgroups { map, keys, caches, hooks, mount, node: None, callers, next_search: Ktime(0) };
+        let traced = TracedCgroups {
+            map,
+            keys,
+            caches,
+            hooks,
+            connect_hooks,
+            mount,
+            node: None,
+            callers,
+            next_search: Ktime(0),
+        };
         Self(Arc::new(Mutex::new(traced)))
     }
 
@@ -71,6 +84,7 @@ impl TracedCgroups {
 
     pub(super) fn set_node(&mut self, node: Option<&NodeCgroups>) -> io::Result<()> {
         self.node = node.filter(|_| self.map.is_some()).cloned();
+        self.update_connect_hooks();
         self.apply()
     }
 
@@ -103,6 +117,14 @@ impl TracedCgroups {
 
     pub(super) fn detach(&mut self) {
         self.hooks = PacketHooks::default();
+        self.connect_hooks.clear();
+    }
+
+    pub(super) fn update_connect_hooks(&mut self) -> &[ConnectHook] {
+        if let Some((mount, _)) = &self.mount {
+            self.connect_hooks.iter_mut().for_each(|hook| hook.update(mount, self.node.as_ref()));
+        }
+        &self.connect_hooks
     }
 
     fn apply(&mut self) -> io::Result<()> {

@@ -44,6 +44,7 @@ use zstd::Encoder;
 /// 5. The objects of gateways, and an input that reports whether their routes are kept. DNS look-ups, and `dns` and
 ///    `fold_ns` in the header. The memory for flows.
 /// 6. The past of an older socket, the count of untracked sockets, and further kinds of first bytes, answers and look-ups.
+///    Connects that were translated, or failed before their SYN.
 pub const VERSION: u32 = 6;
 
 /// One input of the engine, as its source delivered it.

@@ -26,6 +26,7 @@ pub mod kubernetes;
 pub mod log_store;
 pub mod prometheus;
 pub mod refusal;
+pub mod socket_balancer;
 pub mod stored_mesh;
 pub mod traffic;
 

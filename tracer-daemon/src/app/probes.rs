@@ -141,6 +141,9 @@ impl ProbeForwarder {
 
     /// Sends what does not come through the ring buffer: DNS look-ups, counts, and a full conntrack table.
     async fn forward_polled(&mut self) -> Result<(), ProbeError> {
+        if let Err(error) = self.probes.watch_dials() {
+            warn!("{error}");
+        }
         let lookups = self.probes.take_lookups(clock::ktime());
         let counts = self.probes.take_drop_counts(clock::ktime())?;
         let shed = self.probes.take_shed_counts(clock::ktime())?;

@@ -217,10 +217,13 @@ impl DaemonStatus {
         }
     }
 
-    /// Updates the run time of each probe, and how often the kernel could not run it.
+    /// Updates the state and the run time of each probe, and how often the kernel could not run it.
     pub(super) fn update_hooks(&self, hooks: &[HookStatus]) {
         self.with_state(|state| {
             for (hook, status) in state.hooks.iter_mut().zip(hooks) {
+                if hook.attached != (status.state == HookState::Attached) {
+                    *hook = self.describe_hook(status);
+                }
                 if status.missed > hook.missed {
                     hook.last_missed = Some(clock::wall());
                 }

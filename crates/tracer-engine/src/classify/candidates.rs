@@ -485,7 +485,7 @@ fn connect_failure_at(outcome: &Outcome, reason: Reason) -> Reason {
 }
 
 /// Returns whether `to` is a Service port or a node port for which kube-proxy has no ready endpoint.
-fn lacks_ready_endpoint(index: &Index, to: Endpoint, at: Ktime) -> bool {
+pub(crate) fn lacks_ready_endpoint(index: &Index, to: Endpoint, at: Ktime) -> bool {
     let Some((service, port)) = index.forwarded_port(index.address_owner(to.ip, at), to.port) else { return false };
     let is_ready = index.kube_proxy_endpoints(service, port, at).iter().any(|endpoint| endpoint.ready);
     index.is_synced(Kind::EndpointSlice) && !is_ready

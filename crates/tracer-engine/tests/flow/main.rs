@@ -7,6 +7,7 @@ mod answers;
 mod bursts;
 mod correlation;
 mod demo;
+mod dials;
 mod drain;
 mod dynamic_dns;
 mod evidence;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use socket2::{Domain, Socket, Type};
 use tracer_engine::socket::{
-    CgroupOwner, Close, ConnectError, Direction, DroppedSegment, Handshake, KernelEvent, Payload, ShedEvent,
+    CgroupOwner, Close, ConnectError, DialEvent, Direction, DroppedSegment, Handshake, KernelEvent, Payload, ShedEvent,
     SocketChange, SocketEvent,
 };
 use tracer_istio::net::{Cookie, NetNs};
@@ -78,6 +78,7 @@ pub(crate) struct Trace {
     /// Socket events of all other namespaces.
     pub(crate) events_elsewhere: Vec<SocketEvent>,
     pub(crate) dropped: Vec<DroppedSegment>,
+    pub(crate) dials: Vec<DialEvent>,
     /// The markers of all namespaces that are past their budget.
     pub(crate) markers: Vec<ShedEvent>,
     /// Owners of cgroups on the whole machine.
@@ -104,6 +105,7 @@ impl Trace {
             events: Vec::new(),
             events_elsewhere: Vec::new(),
             dropped: Vec::new(),
+            dials: Vec::new(),
             markers: Vec::new(),
             owners: Vec::new(),
         }
@@ -182,6 +184,7 @@ impl Trace {
                 KernelEvent::Socket(event) if event.socket.owner.netns == self.netns => self.events.push(event),
                 KernelEvent::Socket(event) => self.events_elsewhere.push(event),
                 KernelEvent::Dropped(dropped) if dropped.netns == self.netns => self.dropped.push(dropped),
+                KernelEvent::Dial(dial) if dial.owner.netns == self.netns => self.dials.push(dial),
                 KernelEvent::Shed(marker) => self.markers.push(marker),
                 KernelEvent::CgroupOwner(owner) => self.owners.push(owner),
                 _ => {}

@@ -71,7 +71,7 @@ const REQUIRED_HOOK: &str = "inet_sock_set_state";
 
 /// The first kernel version on which each hook can be attached and is useful. Most of the programs call
 /// `bpf_get_socket_cookie`. Tracing programs can use this helper only on Linux 5.12 and later.
-const FIRST_KERNELS: [(&str, (u32, u32)); 11] = [
+const FIRST_KERNELS: [(&str, (u32, u32)); 14] = [
     ("tcp_retransmit_skb", (5, 12)),
     ("inet_sk_error_report", (5, 14)),
     ("cgroup_skb/egress", (5, 13)),
@@ -83,6 +83,9 @@ const FIRST_KERNELS: [(&str, (u32, u32)); 11] = [
     ("waiting_requests", (5, 13)),
     ("dns/ingress", (5, 8)),
     ("dns/egress", (5, 8)),
+    ("cgroup/connect4", (5, 12)),
+    ("cgroup/connect6", (5, 12)),
+    ("failed_dials", (5, 13)),
 ];
 
 #[tokio::test]
@@ -143,7 +146,7 @@ async fn without_cgroup2_only_the_first_bytes_are_missing() {
     let config = ProbeConfig { cgroup2: Some(PathBuf::from("/proc")), ..ProbeConfig::default() };
     let probes = Probes::load(&config).unwrap_or_else(|error| panic!("{error}"));
     for hook in probes.hooks() {
-        match (&hook.state, hook.name.ends_with("gress")) {
+        match (&hook.state, hook.name.ends_with("gress") || hook.name.starts_with("cgroup/")) {
             (HookState::Attached, false) => {}
             (HookState::Absent { why }, true) => assert!(why.starts_with("/proc is not a cgroup2"), "{why}"),
             other => panic!("{}: {other:?}", hook.name),
@@ -213,7 +216,9 @@ const ERRNOS: [(i32, &str); 3] = [(libc::EPERM, "EPERM"), (libc::EACCES, "EACCES
 
 /// Pairs of hook name and program name, for the hooks where the two differ. The kernel keeps only the first 15
 /// characters of a program's name.
-const PROGRAM_NAMES: [(&str, &str); 5] = [
+const PROGRAM_NAMES: [(&str, &str); 7] = [
+    ("cgroup/connect4", "dial4"),
+    ("cgroup/connect6", "dial6"),
     ("dns/ingress", "dns_received"),
     ("dns/egress", "dns_sent"),
     ("cgroup_skb/egress", "first_bytes_sen"),

@@ -9,6 +9,7 @@ mod connections;
 mod conntrack;
 mod coverage;
 mod dialogue;
+mod dials;
 mod dns;
 mod drops;
 mod full_maps;

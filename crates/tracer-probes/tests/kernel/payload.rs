@@ -254,5 +254,8 @@ async fn attaches_no_payload_programs_if_first_bytes_are_off() {
     assert!(trace.filter(|change| matches!(change, SocketChange::FirstBytes { .. })).is_empty(), "{}", trace.list());
     let off: Vec<&str> =
         trace.probes.hooks().iter().filter(|hook| hook.state == HookState::Off).map(|hook| hook.name).collect();
-    assert_eq!(off, ["cgroup_skb/egress", "cgroup_skb/ingress", "dns/ingress", "dns/egress"]);
+    assert_eq!(
+        off,
+        ["cgroup_skb/egress", "cgroup_skb/ingress", "dns/ingress", "dns/egress", "cgroup/connect4", "cgroup/connect6"]
+    );
 }

@@ -3,12 +3,14 @@
 //! The engine's types do not derive serde, so this file alone decides how a tape stores kernel events. If a field is
 //! added to one of these types, this file does not compile until it handles the field.
 
+mod dial;
 mod dialogue;
 mod enums;
 mod lookup;
 mod shed;
 
 use super::TapeInput;
+use dial::DialLine;
 use dialogue::{Answer, Dialogue, History, Stall, Wait};
 use enums::{Crossing, Direction, FinSender, Greeting, Protocol, Reset, ResponseBody, Unreachable};
 use jiff::Timestamp;
@@ -32,6 +34,7 @@ pub(super) enum TapeLine<'a> {
     DropCount(DropCountLine),
     Lookup(LookupLine),
     Shed(ShedLine),
+    Dial(DialLine),
     CgroupOwner {
         at: u64,
         cgroup: u64,
@@ -68,6 +71,7 @@ impl<'a> From<&'a TapeInput> for TapeLine<'a> {
             TapeInput::Kernel(KernelEvent::DropCount(count)) => TapeLine::DropCount(count.into()),
             TapeInput::Kernel(KernelEvent::Lookup(event)) => TapeLine::Lookup(event.into()),
             TapeInput::Kernel(KernelEvent::Shed(event)) => TapeLine::Shed(event.into()),
+            TapeInput::Kernel(KernelEvent::Dial(event)) => TapeLine::Dial(event.into()),
             TapeInput::Kernel(KernelEvent::CgroupOwner(CgroupOwner { at, cgroup, pod })) => {
                 TapeLine::CgroupOwner { at: at.0, cgroup: cgroup.0, pod: pod.clone() }
             }
@@ -99,6 +103,7 @@ impl TapeLine<'_> {
             TapeLine::DropCount(count) => TapeInput::Kernel(KernelEvent::DropCount(count.into())),
             TapeLine::Lookup(line) => TapeInput::Kernel(KernelEvent::Lookup(line.into())),
             TapeLine::Shed(line) => TapeInput::Kernel(KernelEvent::Shed(line.into())),
+            TapeLine::Dial(line) => TapeInput::Kernel(KernelEvent::Dial(line.into())),
             TapeLine::CgroupOwner { at, cgroup, pod } => {
                 let owner = CgroupOwner { at: Ktime(at), cgroup: CgroupId(cgroup), pod };
                 TapeInput::Kernel(KernelEvent::CgroupOwner(owner))
@@ -132,6 +137,8 @@ pub(super) struct SocketLine {
     has_proxy_group: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     transparent: bool,
+    #[serde(default, rename = "as-dialled", skip_serializing_if = "std::ops::Not::not")]
+    is_as_dialled: bool,
     change: SocketChange,
 }
 
@@ -250,7 +257,7 @@ impl From<&SocketEvent> for SocketLine {
     fn from(event: &SocketEvent) -> Self {
         let SocketEvent { at, socket, change } = event;
         let Socket { cookie, local, remote, owner } = *socket;
-        let SocketOwner { netns, uid, tid, mark, cgroup, has_proxy_group, transparency } = owner;
+        let SocketOwner { netns, uid, tid, mark, cgroup, has_proxy_group, transparency, is_as_dialled } = owner;
         Self {
             at: at.0,
             cookie: cookie.0,
@@ -263,6 +270,7 @@ impl From<&SocketEvent> for SocketLine {
             cgroup: cgroup.0,
             has_proxy_group,
             transparent: transparency != socket::Transparency::Off,
+            is_as_dialled,
             change: change.into(),
         }
     }
@@ -282,6 +290,7 @@ impl From<SocketLine> for SocketEvent {
             cgroup,
             has_proxy_group,
             transparent,
+            is_as_dialled,
             change,
         } = line;
         let transparency = if transparent { socket::Transparency::On } else { socket::Transparency::Off };
@@ -293,6 +302,7 @@ impl From<SocketLine> for SocketEvent {
             cgroup: CgroupId(cgroup),
             has_proxy_group,
             transparency,
+            is_as_dialled,
         };
         let endpoint = |address: SocketAddr| Endpoint::new(address.ip(), address.port());
         let socket = Socket { cookie: Cookie(cookie), local: endpoint(local), remote: endpoint(remote), owner };

@@ -12,8 +12,8 @@ use tracer_objects::ObjectKind;
 
 /// The time that a daemon may take from its start to the first record of its journal.
 const STARTUP: SignedDuration = SignedDuration::from_secs(10);
-/// The beginning of the names of the hooks that read payload.
-const PAYLOAD_HOOKS: &str = "cgroup_skb/";
+/// The beginning of the names of the hooks that `--first-bytes off` turns off, beside those for DNS.
+const PAYLOAD_HOOKS: &str = "cgroup";
 
 /// The times from which a daemon has complete records, if a request has `ObserveRequest::since`.
 #[derive(Clone, Copy, Debug)]

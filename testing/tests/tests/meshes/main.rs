@@ -21,6 +21,7 @@ mod mesh_run;
 mod platforms;
 mod replies;
 mod silence;
+mod socket_balancer;
 mod start;
 mod waypoint;
 

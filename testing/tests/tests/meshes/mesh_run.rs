@@ -412,6 +412,7 @@ fn is_visible_to(input: &TapeInput, on_node: &[&PodNetns], pods: &[PodNetns]) ->
             KernelEvent::Lookup(_)
             | KernelEvent::DropCount(_)
             | KernelEvent::CgroupOwner(_)
+            | KernelEvent::Dial(_)
             | KernelEvent::ConntrackFull(_),
         )
         | TapeInput::Cluster { .. }

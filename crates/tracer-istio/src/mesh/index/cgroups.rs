@@ -1,6 +1,6 @@
 //! The owners of cgroups.
 
-use crate::mesh::facts::PodUid;
+use crate::mesh::facts::{Pod, PodUid};
 use crate::net::{CgroupId, CgroupOwner, Ktime};
 use rustc_hash::{FxHashMap as HashMap, FxHashSet as HashSet};
 
@@ -36,6 +36,14 @@ pub(super) enum ProcessOwner {
 /// again whenever it has seen 65,536 cgroups (its `MAX_KNOWN`). This table is twice as large, so the entries of running
 /// pods are renewed before they fall into the older half.
 const MAX_CGROUPS: usize = 2 * 65_536;
+
+impl super::Index {
+    /// Returns the pod of a cgroup. This searches all pods, so use it only for a socket without an address.
+    pub fn search_pod_of_cgroup(&self, cgroup: CgroupId) -> Option<&Pod> {
+        let ProcessOwner::Pod(uid) = self.cgroups.process_owner(cgroup) else { return None };
+        self.pods.values().flat_map(super::ObjectMap::iter).find(|pod| pod.uid == uid).map(AsRef::as_ref)
+    }
+}
 
 impl CgroupTable {
     pub(super) fn insert(&mut self, owner: &CgroupOwner) {

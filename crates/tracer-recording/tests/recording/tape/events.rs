@@ -4,10 +4,10 @@ use proptest::option;
 use proptest::prelude::*;
 use std::net::IpAddr;
 use tracer_engine::socket::{
-    Answer, AnswerError, ClientHello, Close, ConnectError, ConntrackFull, Crossing, Dialogue, Direction, DropCount,
-    DroppedSegment, FinSender, Handshake, History, HttpResponse, KernelEvent, Lookup, LookupEvent, LookupResult,
-    MAX_PROTOCOLS, Millis, Payload, Protocol, Reset, ResponseBody, Segment, ShedCounts, ShedEvent, Socket,
-    SocketChange, SocketEvent, SocketOwner, Stall, Transparency, Unfinished, Unreachable, Wait, WaitStage,
+    Answer, AnswerError, ClientHello, Close, ConnectError, ConntrackFull, Crossing, DialEvent, Dialogue, Direction,
+    DropCount, DroppedSegment, FinSender, Handshake, History, HttpResponse, KernelEvent, Lookup, LookupEvent,
+    LookupResult, MAX_PROTOCOLS, Millis, Payload, Protocol, Reset, ResponseBody, Segment, ShedCounts, ShedEvent,
+    Socket, SocketChange, SocketEvent, SocketOwner, Stall, Transparency, Unfinished, Unreachable, Wait, WaitStage,
 };
 use tracer_istio::net::{CgroupId, Cookie, Endpoint, Ktime, Name, NetNs};
 
@@ -66,8 +66,14 @@ pub(crate) fn drops() -> impl Iterator<Item = KernelEvent> {
             hides_peers: n == 1,
         })
     });
+    let dials = [None, Some(Endpoint::new([10, 244, 0, 3].into(), 8080))].map(|replacement| {
+        let owner = SocketOwner { netns: NetNs(3), uid: 4, mark: 5, cgroup: CgroupId(6), ..SocketOwner::default() };
+        let dialled = Endpoint::new("fd00::a".parse().expect("an address"), 80);
+        KernelEvent::Dial(DialEvent { at: Ktime(9), cookie: Cookie(7), owner, dialled, replacement })
+    });
     dropped
         .chain(shed)
+        .chain(dials)
         .chain(counts)
         .chain(lookups)
         .chain([KernelEvent::ConntrackFull(ConntrackFull { at: Ktime(9), size: 262_144 })])
