@@ -2,6 +2,7 @@
  * namespace at the path NETNS, with the address IP.
  *
  *   close, reset  a connection without payload, which ends in this way
+ *   dial          like close, but to an address that balancer.c must replace
  *   opaque, http  a request and its answer on one connection
  *
  * Each batch of ten repetitions prints two CPU times per repetition, in nanoseconds: for the work, and for a connection of unix
@@ -69,6 +70,7 @@ int main(int argc, char **argv) {
     int is_http = !strcmp(argv[1], "http"), talks = is_http || !strcmp(argv[1], "opaque"), resets = !strcmp(argv[1], "reset");
     if (setns(open(argv[3], O_RDONLY), CLONE_NEWNET)) fail("setns");
     struct listener tcp = listen_on((void *)&address, sizeof address);
+    if (!strcmp(argv[1], "dial")) inet_pton(AF_INET, "10.96.0.1", &((struct sockaddr_in *)&tcp.address)->sin_addr);
     if (setns(own, CLONE_NEWNET)) fail("setns");
     struct listener local = listen_on(&(struct sockaddr){.sa_family = AF_UNIX}, sizeof(sa_family_t));
     cpu_set_t cpus;

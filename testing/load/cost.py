@@ -25,12 +25,14 @@ from daemon import DaemonMeter
 from lab import Lab, LabError, Pod, Tools, run, wait_until
 
 STORM_MIN_RATIO = 0.93
+DIAL_MAX_PERCENT = 1.0
 PACKET_MAX_RATIO = 0.5  # The time above an empty program, divided by that of the released version.
-WORKS = {"close": "connection that is closed", "reset": "connection that is reset", "opaque": "opaque packet", "http": "packet of HTTP/1"}
+WORKS = {"close": "connection that is closed", "reset": "connection that is reset", "opaque": "opaque packet", "http": "packet of HTTP/1",
+         "dial": "connection that a load balancer translates"}
 OURS, EMPTY, RELEASED, TCPLIFE = "mesh-tracer", "empty programs", "released", "tcplife"
 BPF_STATISTICS = Path("/proc/sys/kernel/bpf_stats_enabled")
 TRACEFS = Path("/sys/kernel/tracing")
-CGROUP_SKB, BATCH = 8, 10
+CGROUP_SKB, CGROUP_SOCK_ADDR, TRACING, BATCH = 8, 18, 26, 10
 SAVED_CONNECTIONS = 36_000  # A little more than a container can save up of the default budget.
 
 Tracer = Callable[[], contextlib.AbstractContextManager[int]]
@@ -188,6 +190,38 @@ class Bench:
         print(f"| {OURS}, divided by {RELEASED} | {describe(shares, 2)} |")
         return statistics.median(shares) <= PACKET_MAX_RATIO
 
+    def time_programs(self, pid: int, work: str) -> tuple[float, float, float]:
+        """Returns the nanoseconds of a connection: in the hooks on connect(2), in the tracepoints, and in all."""
+        def read(kind: int) -> int:
+            return sum(int(program["run_time_ns"]) for program in list_programs(pid) if int(program["prog_type"]) == kind)
+
+        time.sleep(1.5)  # The daemon looks for a load balancer once a second.
+        hooks, tracepoints = read(CGROUP_SOCK_ADDR), read(TRACING)
+        BPF_STATISTICS.write_text("1")
+        one = self.work(work, self.seconds)
+        BPF_STATISTICS.write_text("0")
+        return (read(CGROUP_SOCK_ADDR) - hooks) / one.count, (read(TRACING) - tracepoints) / one.count, statistics.mean(one.work)
+
+    def measure_dials(self, work: str) -> bool:
+        """Takes the cost of the hooks on connect(2) from the kernel's statistics, because it is below the noise of a storm's speed."""
+        self.lab.callback(BPF_STATISTICS.write_text, BPF_STATISTICS.read_text())
+        own, shares = [], []
+        with self.daemon(self.program)() as pid:
+            for _ in range(self.rounds):
+                unused, before, whole_before = self.time_programs(pid, "close")
+                balancer = self.lab.spawn(self.lab.node, 0, self.lab.tools.folder / "balancer", self.lab.cgroup, self.server.ip)
+                if not (balancer.stdout and balancer.stdout.readline()):
+                    raise LabError(f"the load balancer failed: {self.lab.read_log()}")
+                hooks, after, whole = self.time_programs(pid, work)
+                balancer.communicate()
+                if unused or not hooks:
+                    raise LabError("the hooks on connect(2) must run beside a load balancer, and only there")
+                own.append(hooks)
+                shares.append(100 * ((hooks + after) / whole - before / whole_before))
+        print(f"\n| a {WORKS[work]} | median | 95 % interval |\n|---|---|---|")
+        print(f"| ns in the hook on connect(2) | {describe(own, 0)} |\n| % added, with the work in the tracepoints | {describe(shares, 2)} |")
+        return statistics.median(shares) < DIAL_MAX_PERCENT
+
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -205,7 +239,8 @@ def main() -> int:
         with tempfile.TemporaryDirectory(prefix="load-tools-") as folder, Lab(arguments.program.resolve(), Tools(Path(folder)), 1) as lab:
             lab.create_node()
             bench = Bench(lab, arguments.released and arguments.released.resolve(), arguments.pairs, arguments.seconds)
-            missed = [work for work in arguments.works or WORKS if not (bench.measure_storm if work in ("close", "reset") else bench.measure_packets)(work)]
+            measures = {"close": bench.measure_storm, "reset": bench.measure_storm, "dial": bench.measure_dials}
+            missed = [work for work in arguments.works or WORKS if not measures.get(work, bench.measure_packets)(work)]
     except (LabError, OSError, subprocess.TimeoutExpired) as error:
         print("ERROR", error)
         return 2
