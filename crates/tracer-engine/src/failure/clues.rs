@@ -29,7 +29,7 @@ pub(super) struct Clue {
     pub kind: ClueKind,
     /// The story of the last close.
     pub ending: Option<Ending>,
-    /// The kernel's reason for [`ClueKind::SynDropped`].
+    /// The kernel's reason for [`ClueKind::SynDropped`], and for `Hung` if a network plugin drops the packets.
     pub drop_reason: Option<Name>,
 }
 
@@ -103,6 +103,8 @@ pub(super) struct ClueTable {
     /// When a connection with each address last opened, while any connection hangs.
     alive: HashMap<IpAddr, Ktime>,
     last_stall: Option<Ktime>,
+    /// The latest drop by a network plugin on an open connection, by each of its two addresses.
+    plugin_drops: HashMap<Endpoint, (Ktime, Name)>,
     /// Clients whose sidecar removes the header `x-envoy-upstream-service-time` from the answers that it forwards.
     without_relay_header: HashMap<IpAddr, Ktime>,
     /// The time and the number of the last attempt of each sidecar's thread that its application refused.
@@ -240,11 +242,21 @@ impl ClueTable {
             };
             self.add(source.ip, clue);
         }
+        let is_by_plugin = reason.starts_with("TC_") || reason.starts_with("OVS_DROP");
         for (client, server) in [(source, destination), (destination, source)] {
+            if is_by_plugin && *segment == Segment::Other {
+                insert_bounded(&mut self.plugin_drops, *client, (*at, reason.clone()));
+            }
             if ISTIOD_PORTS.contains(&server.port) && **reason == *"NETFILTER_DROP" {
                 self.note_lost_istiod(client.ip, *at);
             }
         }
+    }
+
+    /// Returns the kernel's reason if a network plugin has dropped a packet of this client's connection since `since`. NAT can
+    /// change the server's address.
+    pub(super) fn find_plugin_drop(&self, client: Endpoint, since: Ktime) -> Option<Name> {
+        self.plugin_drops.get(&client).filter(|(at, _)| *at >= since).map(|(_, reason)| reason.clone())
     }
 
     fn note_istiod(&mut self, SocketEvent { at, socket, change }: &SocketEvent) {
@@ -362,10 +374,10 @@ impl ClueTable {
             SocketRole::App | SocketRole::Dns | SocketRole::Accepted => return,
         };
         let at = ending.map_or(event.at, |ending| ending.at);
-        self.add(
-            pod,
-            Clue { first: at, last: at, noted: event.at, count: 1, leg, peer, kind, ending, drop_reason: None },
-        );
+        let client = if view.side == Side::Client { local } else { remote };
+        let is_cut = matches!(event.change, SocketChange::Stalled(stall) if stall.heard == 0);
+        let drop_reason = is_cut.then(|| self.find_plugin_drop(client, at.before(SPAN))).flatten();
+        self.add(pod, Clue { first: at, last: at, noted: event.at, count: 1, leg, peer, kind, ending, drop_reason });
     }
 
     fn add(&mut self, pod: IpAddr, clue: Clue) {
@@ -417,6 +429,7 @@ impl ClueTable {
         });
         self.inbound_client_count = self.inbound_clients.values().map(BTreeMap::len).sum();
         self.refusals.clear();
+        self.plugin_drops.retain(|_, (at, _)| now.since(*at) < RETENTION / 10);
         self.last_stall = self.last_stall.filter(|at| is_recent(*at));
         self.alive.retain(|_, at| now.since(*at) < RETENTION / 10);
     }

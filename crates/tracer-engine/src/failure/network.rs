@@ -6,7 +6,7 @@ use super::finding::{Finding, Time};
 use super::lifecycle;
 use super::sign::Vantage;
 use crate::record::LegKind;
-use tracer_istio::net::HBONE_PORT;
+use tracer_istio::net::{HBONE_PORT, Name};
 use tracer_istio::verdict::{Cause, Reason};
 use tracer_istio::walk::outcome::Component;
 
@@ -64,13 +64,21 @@ pub(super) fn explain_stall(case: &Case<'_>) -> Option<Finding> {
         return Some(finding);
     }
     let (bytes, lasted) = (stall.unacknowledged, Time(stall.lasted.into()));
+    let unacknowledged = format!("{name} had not acknowledged {bytes} bytes after {lasted} of retransmissions.");
+    let drop =
+        case.known.clues.find_plugin_drop(if is_at_server { seen.socket.remote } else { seen.socket.local }, seen.at);
+    // A plugin's tunnel drops packets that are too large at the same place.
+    if let Some(kernel) = drop.clone().filter(|_| cause != Some(Cause::LargePacketsOnly)) {
+        return Some(dropped_by_plugin(kernel).say(unacknowledged));
+    }
+    let drop = drop.map(|kernel| format!("This node dropped them ({kernel}), so a new policy can also be the cause."));
     let doubt = (is_large && cause == Some(Cause::PeerSilent))
         .then(|| "If new connections to it work, the MTU is the suspect instead.".to_owned());
-    Some(
-        lost.cause(cause)
-            .say(format!("{name} had not acknowledged {bytes} bytes after {lasted} of retransmissions."))
-            .say(doubt),
-    )
+    Some(lost.cause(cause).say(unacknowledged).say(drop).say(doubt))
+}
+
+fn dropped_by_plugin(kernel: Name) -> Finding {
+    Finding { kernel: Some(kernel), ..Finding::new(Reason::Dropped, Component::Network) }.tentative()
 }
 
 /// Explains a failure by a proxy's connection that hung or lost its conntrack entry during the request.
@@ -84,5 +92,7 @@ pub(super) fn by_network(case: &Case<'_>) -> Option<Finding> {
         (Some(related), _) => (Reason::ConnectionStateLost, related),
         (None, related) => (Reason::PacketsLost, related?),
     };
-    Some(Finding::new(reason, Component::Network).shown_by(Some(related)).say(between(related)))
+    let finding =
+        related.clue.drop_reason.clone().map_or_else(|| Finding::new(reason, Component::Network), dropped_by_plugin);
+    Some(finding.shown_by(Some(related)).say(between(related)))
 }
