@@ -130,7 +130,7 @@ fn describe(
         (Reason::Unreachable, FlowOutcome::Unreachable, EvidenceKind::Unreachable)
     };
     let details = match &server.service {
-        _ if lacks_backend => "The network plugin refused it in `connect()`, so no proxy saw it.".to_owned(),
+        _ if lacks_backend => "`connect()` failed before any SYN, so no proxy saw the call.".to_owned(),
         Some(service) => format!(
             "`connect()` failed before any SYN: the network plugin probably had no backend of {service} for this node."
         ),

@@ -350,6 +350,7 @@ impl Cause {
                 | C::ConnectionTooOld
                 | C::MtlsNotPushed
                 | C::InitContainer
+                | C::SocketLoadBalancing
                 | C::RedirectionLost
         ) && !self.needs_request()
     }

@@ -95,8 +95,7 @@ fn the_setting_decides_only_if_neither_the_kernel_nor_the_host_shows_the_dial() 
         let mut lab = lab();
         let conflicts =
             vec![PluginSetting { conflict: PluginConflict::SocketBalancing, found: "on".into(), repair: "off" }];
-        let config =
-            PluginConfig { key: key("kube-system/cilium-config"), conflicts, enforcement: Enforcement::default() };
+        let config = PluginConfig { key: key("kube-system/cilium-config"), conflicts, enforcement: Enforcement::Usual };
         lab.cluster.facts.push(Fact::CiliumConfig(config));
         let flow = call_backend(lab, dialled, &payload);
         assert_eq!(flow.verdict.cause(), Some(cause), "{dialled:?} {payload:?}");

@@ -146,14 +146,16 @@ async fn each_refused_dial_of_a_flood_is_reported_or_counted() {
     let mut trace = Trace::with(&node.namespace, &node.config());
     // The connects between the refused ones send a SYN, and must not count.
     let (refused, reset) = (connect(address(EMPTY)), connect(address("10.9.1.1:1")));
-    node.run(&format!("flood() {{ for _ in {{1..1500}}; do {refused}; {reset}; done; }}; flood & flood; wait"));
+    node.run(&format!("flood() {{ for _ in {{1..500}}; do {refused}; {reset}; done; }}; flood & flood; wait"));
+    // One scan then finds a full table, which exceeds the samples of two seconds however slow the machine is.
+    node.run(&format!("for _ in {{1..600}}; do {refused}; done"));
     node.dial(EMPTY6);
     let dials = take_dials(&mut trace);
     let shed = trace.probes.take_shed_counts(tracer_system::clock::ktime()).expect("counts");
     let count = |event: &KernelEvent| if let KernelEvent::Shed(shed) = event { shed.counts.failed_connects } else { 0 };
     let counted: u64 = shed.iter().map(count).sum();
     assert!(counted > 0 && dials.contains(&(EMPTY6.to_owned(), None)), "{counted}");
-    assert_eq!(dials.len() as u64 + counted, 3001);
+    assert_eq!(dials.len() as u64 + counted, 1601);
     trace.detach();
     let counts = trace.probes.read_counts().expect("counts");
     assert_conserved(&counts);

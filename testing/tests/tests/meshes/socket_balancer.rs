@@ -51,7 +51,7 @@ fn ask_why(title: &str, sharing: Sharing, setting: &str, calls: u64) -> Value {
     assert!(is_complete.is_some(), "{why:#}");
     let trouble = find_trouble(&why, "socket-load-balancing");
     assert_eq!(trouble["reason"], "plaintext-to-strict");
-    assert!(!trouble.to_string().contains("headless"), "{trouble:#}");
+    assert!(!["headless", "facts have changed"].iter().any(|text| why.to_string().contains(text)), "{why:#}");
     assert!(setting.is_empty() || trouble["remedy"].to_string().contains("kube-system/cilium-config"), "{trouble:#}");
     why
 }

@@ -227,14 +227,15 @@ pub(crate) fn any_event() -> impl Strategy<Value = SocketEvent> {
 }
 
 fn any_socket() -> impl Strategy<Value = Socket> {
-    let owner = (any::<u32>(), any::<u32>(), any::<u32>(), any::<u32>(), any::<u64>(), any::<[bool; 2]>()).prop_map(
-        |(netns, uid, tid, mark, cgroup, [has_proxy_group, is_transparent])| SocketOwner {
+    let owner = (any::<u32>(), any::<u32>(), any::<u32>(), any::<u32>(), any::<u64>(), any::<[bool; 3]>()).prop_map(
+        |(netns, uid, tid, mark, cgroup, [has_proxy_group, is_transparent, is_as_dialled])| SocketOwner {
             netns: NetNs(netns),
             uid,
             tid,
             mark,
             cgroup: CgroupId(cgroup),
             has_proxy_group,
+            is_as_dialled,
             transparency: if is_transparent { Transparency::On } else { Transparency::Off },
         },
     );
