@@ -8,6 +8,7 @@ use crate::network_policy::{self, PolicyJudge};
 use crate::noise::{StrayClients, mark_optional_name};
 use crate::proxy_logs::add_proxy_logs;
 use crate::record::{Attribution, EvidenceKind, EvidenceLine, FlowEnd, FlowId, FlowRecord, LegKind, Record};
+use crate::socket_balancing::SocketBalancing;
 use crate::{Engine, ambient, emit_end, stale_address};
 use std::net::Ipv4Addr;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -31,6 +32,8 @@ pub(crate) enum Occasion {
     UnmatchedSyn,
     /// An application has called 127.0.0.6 or `::6`.
     SidecarAddress,
+    /// A connect has failed before its SYN.
+    FailedDial,
     /// A request has failed on a flow that has its verdict.
     Failure,
     /// A DNS look-up has failed, works again, or was not read.
@@ -47,8 +50,8 @@ enum Step {
 /// The steps in their order, each with the occasions on which it runs. A comment gives the reason for the others.
 ///
 /// `Drain` runs every step of `Due`, so that a flow's verdict does not depend on where a tape ends. `Connecting` only gets a
-/// candidate, because its verdict is always `undetermined`. `SidecarAddress`, whose call never leaves the pod, runs no
-/// step. `Lookup` has no connection, and runs only a step of its own.
+/// candidate, because its verdict is always `undetermined`. `SidecarAddress` and `FailedDial` never leave the pod, and run
+/// no step. `Lookup` has no connection, and runs only a step of its own.
 const STEPS: &[(Step, &[Occasion])] = {
     use Occasion::{Connecting, Drain, Due, Failure, Lookup, TunnelDenial, UnmatchedSyn};
     use Step::{OnFlow, OnRecord};
@@ -72,6 +75,8 @@ const STEPS: &[(Step, &[Occasion])] = {
         (OnFlow(doubt_partial_view), &[Due, Drain]),
         // This needs the final verdict, and the close of the client's own socket.
         (OnFlow(judge_shape), &[Due, Drain]),
+        // A `TunnelDenial` lacks the client's socket.
+        (OnFlow(note_dialled_address), &[Due, Drain, Connecting]),
         // These four judge the connect between the pods. For a `TunnelDenial`, it has worked, and only the client's
         // node sees the port that a policy applies to.
         (
@@ -99,6 +104,11 @@ const STEPS: &[(Step, &[Occasion])] = {
         (OnRecord(|pass, record| add_proxy_logs(pass.index, record)), &[Due, Drain, Failure]),
         // A gateway accepts no connection on the other occasions.
         (OnRecord(|pass, record| pass.stray_clients.judge(record)), &[Due, Drain, Failure]),
+        // This replaces the socket's address, which all other steps need, with the dialled one.
+        (
+            OnRecord(|pass, record| pass.balancing.judge(pass.index, pass.classifier, record)),
+            &[Due, Drain, Connecting, Failure],
+        ),
         (OnRecord(|_, record| mark_optional_name(record)), &[Lookup]),
     ]
 };
@@ -126,6 +136,7 @@ struct Pass<'e> {
     failures: &'e mut FailureTracker,
     policies: &'e mut PolicyJudge,
     stray_clients: &'e mut StrayClients,
+    balancing: &'e mut SocketBalancing,
     reads_payload: bool,
     reads_dns: bool,
     is_blind: bool,
@@ -202,6 +213,7 @@ impl Engine {
             failures: &mut self.failures,
             policies: &mut self.policies,
             stray_clients: &mut self.stray_clients,
+            balancing: &mut self.balancing,
             reads_payload: self.reads_payload,
             reads_dns: self.reads_dns,
             is_blind: self.is_blind,
@@ -286,7 +298,7 @@ impl Pass<'_> {
             Occasion::Connecting => emit(Record::Connecting(record)),
             Occasion::Failure | Occasion::Lookup => emit(Record::Failure(record)),
             // These calls have already ended. A tunnel stays open for other calls, so its close is not their end.
-            Occasion::TunnelDenial | Occasion::UnmatchedSyn | Occasion::SidecarAddress => {
+            Occasion::TunnelDenial | Occasion::UnmatchedSyn | Occasion::SidecarAddress | Occasion::FailedDial => {
                 let end = FlowEnd::immediate(&record);
                 emit(Record::Flow(record));
                 emit(Record::End(end));
@@ -405,6 +417,11 @@ fn rule_out_failed_connects(
 
 fn judge_shape(pass: &mut Pass<'_>, flow: &FlowView<'_>, result: &mut Classification) -> ControlFlow<Next> {
     pass.failures.judge_shape(flow, result, pass.now);
+    Continue(())
+}
+
+fn note_dialled_address(pass: &mut Pass<'_>, flow: &FlowView<'_>, result: &mut Classification) -> ControlFlow<Next> {
+    pass.balancing.note_flow(pass.index, flow, result);
     Continue(())
 }
 

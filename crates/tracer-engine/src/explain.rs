@@ -15,7 +15,8 @@ use tracer_istio::walk::outcome::{Caveat, Outcome};
 /// Explains an observed flow with the current facts. If these facts no longer lead to the recorded outcome, a caveat
 /// reports the change.
 pub fn explain_flow(index: &Index, flow: &FlowRecord) -> Explanation {
-    let FlowRecord { client, server, verdict, ended_at, simulation: Simulation { as_of, calls, remaining }, .. } = flow;
+    let FlowRecord { client, server, verdict, ended_at, simulation: Simulation { as_of, remaining, .. }, .. } = flow;
+    let calls = crate::socket_balancing::list_translated_calls(flow);
     let is_remaining = |outcome: &Outcome| {
         let cause = outcome.causes.first().copied();
         if verdict.reason == Some(Reason::FromOutsideProxy) {

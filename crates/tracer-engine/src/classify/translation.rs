@@ -1,10 +1,9 @@
-//! Addresses that the network rewrites: a client's address by masquerading between nodes, and a Service's address in
-//! `connect()`. No object shows either, so the classifier learns them from the flows of this node.
+//! Clients whose address the network has rewritten, as by masquerading between nodes. No object shows this, so the
+//! classifier learns it from the flows of this node.
 
 use crate::evidence::{Evidence, EvidenceList, HopSecurity};
 use crate::flow::FlowView;
 use crate::record::{EvidenceKind, EvidenceLine, LegKind};
-use crate::socket::Payload;
 use rustc_hash::FxHashMap;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -23,11 +22,9 @@ const FORWARDER_LIFETIME: Duration = Duration::from_hours(1);
 pub(super) struct Translations {
     /// The addresses outside the pods from which a proxy of the mesh has connected, with the latest time.
     forwarders: FxHashMap<IpAddr, Ktime>,
-    /// Whether a sidecar has captured a connection to a Service's address. If so, `connect()` keeps these addresses.
-    has_seen_service_address: bool,
 }
 
-/// A translation that may have hidden the real client or server of one flow.
+/// A translation that may have hidden the real client of one flow.
 #[derive(Clone, Debug)]
 pub(super) enum Translation {
     /// The client is a proxy of the mesh: its ClientHello names an Envoy cluster.
@@ -36,8 +33,6 @@ pub(super) enum Translation {
     KnownForwarder,
     /// The client's address is that of another node.
     OtherNode(Name),
-    /// The called address is an endpoint of this Service.
-    ServiceEndpoint(Name),
 }
 
 impl Translations {
@@ -50,13 +45,6 @@ impl Translations {
         as_of: Ktime,
     ) -> Option<Translation> {
         match (&flow.root.client, &flow.root.server) {
-            (Some(client), _) if flow.is_captured() => {
-                if !self.has_seen_service_address {
-                    let owner = index.address_owner(client.socket.remote.ip, as_of);
-                    self.has_seen_service_address = matches!(owner, AddressOwner::Service(_));
-                }
-                (!self.has_seen_service_address).then(|| find_translated_service(index, flow)).flatten()
-            }
             (None, Some(server)) => {
                 self.find_forwarder(index, server.socket.remote.ip, server.socket.local.ip, evidence, as_of)
             }
@@ -94,26 +82,9 @@ impl Translations {
     }
 }
 
-/// Returns the Service whose address the client may have called instead of the pod's.
-fn find_translated_service(index: &Index, flow: &FlowView<'_>) -> Option<Translation> {
-    let to = flow.root.client.as_ref()?.socket.remote;
-    if let Some(Payload::Http1 { host: Some(host) } | Payload::Http2 { authority: Some(host) }) =
-        flow.root.first_from_client().map(|first| &first.payload)
-        && host.contains(&to.ip.to_string())
-    {
-        return None;
-    }
-    let mut services = index.services_with_endpoint(to.ip);
-    let (service, ..) = services.find(|(service, _, target)| *target == to.port && !service.addresses.is_empty())?;
-    Some(Translation::ServiceEndpoint(service.display_name().into()))
-}
-
 impl Translation {
     /// Removes from the verdict what it claims about a client that may be hidden.
     pub(super) fn correct(&self, mut verdict: Verdict) -> Verdict {
-        if matches!(self, Self::ServiceEndpoint(_)) {
-            return verdict;
-        }
         verdict.causes.retain(|cause| *cause != Cause::SourceNotInMesh);
         for candidate in &mut verdict.candidates {
             candidate.cause.take_if(|cause| *cause == Cause::SourceNotInMesh);
@@ -128,8 +99,8 @@ impl Translation {
         require_known_endpoints(verdict, matches!(self, Self::OutsideProxy | Self::KnownForwarder))
     }
 
-    /// Returns the line for the record, if the translation matters to this verdict.
-    pub(super) fn describe(&self, verdict: &Verdict) -> Option<EvidenceLine> {
+    /// Returns the line for the record.
+    pub(super) fn describe(&self) -> EvidenceLine {
         let (kind, text) = match self {
             Self::OutsideProxy | Self::KnownForwarder => (
                 EvidenceKind::Masqueraded,
@@ -141,15 +112,8 @@ impl Translation {
                 EvidenceKind::Masqueraded,
                 format!("the client may be a pod or an outside client whose address node {node} has replaced").into(),
             ),
-            Self::ServiceEndpoint(service) => {
-                let blames_address = |cause: &Cause| matches!(cause, Cause::TargetPortDialled | Cause::PortUndeclared);
-                verdict.causes.iter().any(blames_address).then_some(())?;
-                let text =
-                    format!("this address and port are an endpoint of {service}, which the client may have called");
-                (EvidenceKind::ServiceTranslated, text.into())
-            }
         };
-        Some(EvidenceLine { kind, leg: LegKind::App, text })
+        EvidenceLine { kind, leg: LegKind::App, text }
     }
 }
 

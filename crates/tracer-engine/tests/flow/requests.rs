@@ -29,7 +29,7 @@ use tracer_engine::socket::{
     Millis, Payload, Protocol, Reset, ResponseBody, Segment, Socket, SocketChange, SocketEvent, Stall, Unreachable,
 };
 use tracer_engine::{Engine, EngineConfig, Input};
-use tracer_istio::mesh::facts::{ContainerExit, Delta, Fact, MtlsMode, PodLifecycle};
+use tracer_istio::mesh::facts::{ContainerExit, Delta, Fact, LabelSelector, MtlsMode, NetworkPolicy, PodLifecycle};
 use tracer_istio::net::{Ktime, NetNs};
 use tracer_istio::verdict::{Cause, Class, Reason, Symptom};
 use tracer_istio::walk::outcome::Component;
@@ -476,6 +476,58 @@ fn a_stall_has_one_record_whose_cause_depends_on_the_peer() {
         }
         let verdict = scene.only_failure(&[PLAIN]).verdict;
         assert_eq!((verdict.reason, verdict.cause()), (Some(Reason::PacketsLost), cause));
+    }
+}
+
+#[test]
+fn a_stall_names_the_drop_of_a_network_plugin_on_its_own_connection() {
+    for (kernel, other_port, size, heard, reason) in [
+        ("TC_INGRESS", 0, 40, 0, Reason::Dropped),
+        ("TC_EGRESS", 0, 1400, 0, Reason::Dropped),
+        ("TC_INGRESS", 0, 1400, 2, Reason::PacketsLost),
+        ("TC_INGRESS", 1, 40, 0, Reason::PacketsLost),
+        ("QDISC_DROP", 0, 40, 0, Reason::PacketsLost),
+    ] {
+        let mut scene = Scene::new();
+        let conn = scene.plain_call(&payloads::OTHER, &payloads::OTHER);
+        scene.lab.wire.advance(3 * SECOND);
+        let (at, mut source, destination) = (scene.lab.wire.now, conn.client.local, conn.client.remote);
+        source.port += other_port;
+        let (netns, segment) = (NetNs(1), Segment::Other);
+        let dropped = DroppedSegment { at, reason: kernel.into(), source, destination, cookie: None, netns, segment };
+        scene.changes.push((at, Input::Dropped(dropped)));
+        let stall = Stall { lasted: Millis(3_000), unacknowledged: size, retransmits: 4, heard, dialogue: None };
+        scene.emit(conn.client, SocketChange::Stalled(stall));
+        let verdict = scene.only_failure(&[PLAIN]).verdict;
+        assert_eq!(verdict.reason, Some(reason), "{kernel} {other_port} {size}");
+        assert_eq!(verdict.kernel.as_deref(), (reason == Reason::Dropped).then_some(kernel));
+    }
+}
+
+#[test]
+fn a_new_policy_that_cuts_an_open_connection_is_named() {
+    for client in [PLAIN, CLIENT] {
+        let mut scene = Scene::new();
+        let socket = if client == PLAIN {
+            scene.plain_call(&payloads::OTHER, &payloads::OTHER).client
+        } else {
+            scene.kept_alive_call();
+            let mut sockets = scene.lab.wire.events.iter().map(|event| event.socket);
+            sockets.find(|socket| socket.remote.port == 8080).expect("the upstream leg")
+        };
+        let policy = NetworkPolicy::new(key("shop/deny"), LabelSelector::default(), Some(Vec::new()), None);
+        let (at, delta) = (scene.lab.wire.now, Delta::Upsert(Box::new(Fact::NetworkPolicy(policy))));
+        scene.changes.push((at, Input::Facts { at, delta }));
+        scene.lab.wire.advance(4 * SECOND);
+        let (at, source, destination) = (scene.lab.wire.now, socket.local, socket.remote);
+        let (reason, netns, segment) = ("TC_INGRESS".into(), NetNs(1), Segment::Other);
+        let dropped = DroppedSegment { at, reason, source, destination, cookie: None, netns, segment };
+        scene.changes.push((at, Input::Dropped(dropped)));
+        let stall = Stall { lasted: Millis(3_000), unacknowledged: 40, retransmits: 4, heard: 0, dialogue: None };
+        scene.emit(socket, SocketChange::Stalled(stall));
+        let record = scene.only_failure(&[client, SERVER, PLAIN_SERVER]);
+        assert_eq!(record.verdict.reason, Some(Reason::NetworkPolicyDenied), "{record:#?}");
+        assert!(details(&record).contains("shop/deny"));
     }
 }
 
