@@ -11,9 +11,8 @@ use std::fmt::{self, Write};
 use std::io;
 use tracer_api::{AllClear, Conclusion, Coverage, Fix, Gap, GuardStatus, NetworkPolicyAnswer, VERSION};
 use tracer_istio::gap::GapKind;
-use tracer_istio::impact::{CallPrediction, PolicyPlan, find_policy_plan};
+use tracer_istio::impact::{CallPrediction, OtherPolicies, PolicyPlan, find_policy_plan};
 use tracer_istio::mesh::facts::Kind;
-use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Name;
 use tracer_istio::walk::outcome::Caveat;
 use tracer_program::exit::CommandError;
@@ -27,6 +26,7 @@ const UNSEEN: [(&str, &str); 2] = [
 ];
 const ASSUMED_PORTS: &str = "the rules for other clusters assume this cluster's target ports, and the usual port of an \
                              east-west gateway; compare them with `istioctl proxy-config endpoints`";
+const OVERRIDES: &str = "the new policies may admit what another policy denies, or limits by HTTP or DNS rules";
 
 /// Writes the policies for each namespace. The guard passes if they admit every connection that was seen to work.
 pub async fn impact_of_default_deny(
@@ -101,6 +101,10 @@ fn find_answer(
             unknown.add(GapKind::Unsimulated, ASSUMED_PORTS.to_owned(), &connection.describe_call());
         }
     }
+    let others = OtherPolicies::find(index, &namespace);
+    for policy in &others.overridden {
+        unknown.add(GapKind::NetworkPolicy, OVERRIDES.to_owned(), policy);
+    }
     coverage.extend(unknown.into_gaps());
     let fix = if plan.concerned.is_empty() { Fix::default() } else { Fix::with_restarts(&plan.policies, &[], cluster) };
     let failed = describe_all(failed.into_iter().filter(is_own));
@@ -110,7 +114,7 @@ fn find_answer(
         connections: (plan.concerned.len() + without_rule.len()) as u64,
         unsolved: describe_all(plan.unsolved.iter().map(|position| simulated[*position])).into_iter().collect(),
         undecided: describe_all(undecided).into_iter().collect(),
-        warnings: find_warnings(index, &namespace, &plan, &failed),
+        warnings: find_warnings(&others.admitting, &plan, &failed),
         namespace,
         patch: fix.patch,
         commands: fix.commands,
@@ -125,13 +129,12 @@ fn describe_all<'c>(connections: impl Iterator<Item = &'c EvaluatedConnection>) 
     connections.map(EvaluatedConnection::describe_call).collect()
 }
 
-fn find_warnings(index: &Index, namespace: &Name, plan: &PolicyPlan, failed: &BTreeSet<String>) -> Vec<String> {
+fn find_warnings(existing: &BTreeSet<String>, plan: &PolicyPlan, failed: &BTreeSet<String>) -> Vec<String> {
     let silent = plan.silent_workloads.iter().map(Name::to_string).collect();
-    let existing = index.network_policies(namespace).map(|policy| policy.key.name.to_string()).collect();
     let lists = [
         ("no connection of these workloads was seen, so they keep only DNS, istiod and their probes", &silent),
         ("the last flow of these connections failed, so they get no rule", failed),
-        ("what the existing policies of the namespace admit stays admitted", &existing),
+        ("what the existing policies of the namespace admit stays admitted", existing),
     ];
     let lists = lists.into_iter().filter_map(|(text, names)| Some(format!("{text}: {}", name_some(names)?)));
     lists.chain(plan.wide_rules.iter().cloned()).collect()

@@ -86,3 +86,23 @@ fn the_probes_of_a_kubelet_with_an_unknown_address_need_no_rule() {
         assert_eq!(serde_json::from_str::<Value>(&text).expect(&text)["connections"], connections, "{text}");
     }
 }
+
+#[test]
+fn names_the_policies_of_a_plugin_that_the_proposal_can_override() {
+    let (_, journal) = run_program(&["observe", "--all", "--tape", TAPE, "-o", "json"], "");
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("policy.yaml");
+    for (rules, overrides) in [(", rules: {http: [{method: GET}]}", true), ("", false)] {
+        let policy = format!(
+            "{{apiVersion: cilium.io/v2, kind: CiliumNetworkPolicy, metadata: {{name: reads, namespace: data}}, spec: {{
+              endpointSelector: {{}}, ingress: [{{toPorts: [{{ports: [{{port: '8080', protocol: TCP}}]{rules}}}]}}]}}}}"
+        );
+        std::fs::write(&file, policy).expect("a file");
+        let facts = ["--facts", "testing/lab/meshes/basic/cluster.yaml", "--facts", file.to_str().expect("a path")];
+        let args = [&["impact", "--network-policies", "data", "--journal", "-", "-o", "json"], &facts[..]].concat();
+        let (_, text) = run_program(&args, &journal);
+        let answer: Value = serde_json::from_str(&text).expect(&text);
+        assert_eq!(answer["gaps"].to_string().contains("may admit what another policy"), overrides, "{text}");
+        assert!(answer["warnings"].to_string().contains("CiliumNetworkPolicy data/reads"), "{text}");
+    }
+}

@@ -80,10 +80,15 @@ pub(super) fn check_side<'a>(
     let probe = connection.find_probe_address().filter(|_| is_ingress).map(WireEnd::Outside);
     let view = SideView::new(index, connection, direction, probe.as_ref(), &side.policies);
     let mut ends = PolicyEnds::default();
-    if side
-        .policies
-        .chunk_by(|one, other| one.terms.tier == other.terms.tier)
-        .all(|tier| ends.pass_tier(&view, pod, tier))
+    let tiers = || side.policies.chunk_by(|one, other| one.terms.tier == other.terms.tier);
+    // Cilium denies by default only after its last tier (`computePolicyEnforcementAndRules`).
+    let is_late = |tier: &[&NetworkPolicy]| {
+        tier[0].terms.tier == PolicyTier::Default
+            && side.policies.iter().any(|policy| policy.terms.kind == Kind::ClusterNetworkPolicy)
+            && index.cilium().is_some_and(|own| !own.ignored_kinds.contains(&Kind::ClusterNetworkPolicy))
+    };
+    if tiers().all(|tier| ends.pass_tier(&view, pod, tier, is_late(tier)))
+        && tiers().filter(|tier| is_late(tier)).all(|tier| !ends.deny_by_default(&view, pod, tier))
     {
         ends.admission.get_or_insert(SideDecision::NotIsolated);
     }
@@ -115,7 +120,7 @@ pub(super) fn check_side<'a>(
 
 impl<'a> PolicyEnds<'a> {
     /// Adds the ends within one tier. Returns whether the connection may reach the next one.
-    fn pass_tier(&mut self, view: &SideView<'_>, pod: &Pod, policies: &[&'a NetworkPolicy]) -> bool {
+    fn pass_tier(&mut self, view: &SideView<'_>, pod: &Pod, policies: &[&'a NetworkPolicy], only_rules: bool) -> bool {
         let tier = &policies[0].terms.tier;
         let passes = match (find_tier(view.index, tier), tier) {
             (None, PolicyTier::Named(name)) => {
@@ -148,18 +153,23 @@ impl<'a> PolicyEnds<'a> {
                 return self.may_pass;
             }
         }
-        for policy in policies.iter().filter(|policy| !passes && policy.terms.is_isolating(view.direction)) {
+        passes || only_rules || !self.deny_by_default(view, pod, policies) || self.may_pass
+    }
+
+    /// Adds the end of a connection that no rule of a tier decides. Returns whether a policy surely isolates the pod.
+    fn deny_by_default(&mut self, view: &SideView<'_>, pod: &Pod, policies: &[&'a NetworkPolicy]) -> bool {
+        for policy in policies.iter().filter(|policy| policy.terms.is_isolating(view.direction)) {
             // A policy that may select the pod does not deny by default what one of its own rules decides.
             if !policy.is_partial
                 && PolicyRule::list(policy, view.direction).any(|own| view.match_rule(own) == RuleMatch::Yes)
             {
                 continue;
             }
-            self.denial.get_or_insert((tier, None));
-            let RuleMatch::Maybe(doubt) = match_subject(view.index, policy, pod) else { return self.may_pass };
+            self.denial.get_or_insert((&policy.terms.tier, None));
+            let RuleMatch::Maybe(doubt) = match_subject(view.index, policy, pod) else { return true };
             self.doubt.get_or_insert(doubt);
         }
-        true
+        false
     }
 
     /// Adds the ends by the rules of a policy, or by those with one action. Returns whether a rule surely decides.
