@@ -1,5 +1,8 @@
 //! `cargo xtask cluster`: a whole Kubernetes cluster on this machine, with mesh-tracer's image on its nodes.
 
+mod cilium;
+mod confinement;
+
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -16,6 +19,7 @@ use crate::setup::{self, Part};
 use crate::shell;
 use crate::test_programs::{self, Tally};
 use crate::workspace::{Profile, Workspace};
+pub(crate) use cilium::NetworkArgs;
 
 /// A `tracer-lab` process runs the cluster. These files below `target/` contain its process ID, stdout and stderr.
 const PID_FILE: &str = "cluster.pid";
@@ -69,31 +73,49 @@ impl<'z> ClusterContent<'z> {
     }
 }
 
-#[derive(clap::Args, Default)]
+#[derive(clap::Args, Clone, Default)]
 #[command(disable_help_flag = true)]
 pub(crate) struct ScenarioArgs {
     /// Use the running cluster of this kubeconfig, instead of a new one
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
+    #[command(flatten)]
+    network: NetworkArgs,
     /// The flags and the names of scenarios. --help lists the flags
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     flags: Vec<String>,
 }
 
+impl ScenarioArgs {
+    fn on_cluster(kubeconfig: &Path, flags: &[&str]) -> Self {
+        let flags = flags.iter().map(|&flag| flag.to_owned()).collect();
+        Self { kubeconfig: Some(kubeconfig.to_owned()), flags, ..Self::default() }
+    }
+}
+
 /// Starts a cluster, prints how to use it, and leaves it running. Returns its kubeconfig.
-pub(crate) fn start_cluster(workspace: &Workspace, nodes: u8, content: ClusterContent<'_>) -> Result<PathBuf> {
-    start_lab(workspace, nodes, content, |program| Command::new(program))
+pub(crate) fn start_cluster(
+    workspace: &Workspace,
+    nodes: u8,
+    network: NetworkArgs,
+    content: ClusterContent<'_>,
+) -> Result<PathBuf> {
+    start_lab(workspace, nodes, network, content, |program| Command::new(program))
 }
 
 /// Starts a cluster with the command that `create_command` returns for the lab's program.
 fn start_lab(
     workspace: &Workspace,
     nodes: u8,
+    network: NetworkArgs,
     content: ClusterContent<'_>,
     create_command: fn(&Path) -> Command,
 ) -> Result<PathBuf> {
     let with_istio = content != ClusterContent::Nothing;
     setup::ensure(workspace, &Part::CLUSTER)?;
+    if network.has_cilium() {
+        setup::ensure(workspace, &[Part::Bpftool, Part::Cilium])?;
+    }
     if with_istio {
         setup::ensure(workspace, &[Part::Envoy, Part::Istio])?;
     }
@@ -120,6 +142,9 @@ fn start_lab(
         }
         command.arg("--dns");
     }
+    if network.has_cilium() {
+        command.arg(network.lab_flag()).arg("--image").arg(setup::cilium::image_archive(workspace));
+    }
     let create = |name: &str| File::create(folder.join(name)).with_context(|| format!("cannot create {name}"));
     command.stdin(Stdio::null()).stdout(create(OUTPUT_FILE)?).stderr(create(LOG_FILE)?);
     // The cluster may outlive xtask. So tracer-lab gets its own process group, where a Ctrl-C in this terminal does
@@ -132,6 +157,9 @@ fn start_lab(
             bail!("no cluster: tracer-lab ended with {status}: {}", log.trim_end());
         }
         if let Some((kubeconfig, registry)) = read_addresses(&folder) {
+            if network.has_cilium() {
+                cilium::install(workspace, &kubeconfig, network)?;
+            }
             eprintln!("{nodes} nodes Ready after {:.1} s, with {} on them", elapsed(), image::NAME);
             if with_istio {
                 shell::run(istio_tests(workspace)?.arg("install").arg(&kubeconfig).args(content.flag()))?;
@@ -164,7 +192,7 @@ pub(crate) fn stop_cluster(workspace: &Workspace) -> Result<()> {
 
 /// Starts a cluster with a real Istio, makes calls in its mesh, and counts each call as a test.
 pub(crate) fn run_istio_tests(workspace: &Workspace, nodes: u8, content: ClusterContent<'_>) -> Result<Tally> {
-    test_on_new_cluster(workspace, nodes, content, |kubeconfig| {
+    test_on_new_cluster(workspace, nodes, NetworkArgs::default(), content, |kubeconfig| {
         test_programs::run_and_count(
             istio_tests(workspace)?.arg("test").arg(kubeconfig).args(content.flag()),
             Tally::parse,
@@ -181,7 +209,7 @@ pub(crate) fn run_failure_tests(workspace: &Workspace, args: &ScenarioArgs) -> R
 pub(crate) fn run_late_failure_tests(workspace: &Workspace) -> Result<Tally> {
     let out = format!("--out={}", workspace.target_folder()?.join("late").display());
     let flags = ["--late-daemons", "--healthy=60", "--lanes=6", "--tapes", out.as_str()].map(str::to_owned).to_vec();
-    run_failure_tests(workspace, &ScenarioArgs { kubeconfig: None, flags })
+    run_failure_tests(workspace, &ScenarioArgs { flags, ..ScenarioArgs::default() })
 }
 
 /// Runs real software with a real Istio, and counts each check of `testing/day` as a test.
@@ -196,14 +224,13 @@ pub(crate) fn run_app_tests(workspace: &Workspace, args: &ScenarioArgs) -> Resul
 
 /// Runs generated cases with a real Istio, and counts each comparison of a case of `testing/generator` as a test.
 pub(crate) fn run_generated_tests(workspace: &Workspace, args: &ScenarioArgs) -> Result<Tally> {
-    if args.flags.iter().any(|flag| flag == "--replay") {
-        let programs = workspace.build_programs(Profile::Dev, &["mesh-tracer", "generated-tests"])?;
-        return test_programs::run_and_count(
-            Command::new(programs.join("generated-tests")).args(&args.flags),
-            Tally::parse,
-        );
-    }
     run_scenarios(workspace, "generated-tests", &[Part::Istio], (1, ClusterContent::Mesh), args)
+}
+
+/// Runs generated network policies with a real Cilium, and counts each case as a test.
+pub(crate) fn run_policy_tests(workspace: &Workspace, args: &ScenarioArgs) -> Result<Tally> {
+    let args = ScenarioArgs { network: args.network.with_cilium(), ..args.clone() };
+    run_scenarios(workspace, "policy-tests", &[], (2, ClusterContent::Nothing), &args)
 }
 
 /// Applies the edits of `testing/edits` with a real Istio, and counts each label as a test.
@@ -219,12 +246,18 @@ pub(crate) fn find_ztunnel() -> Option<PathBuf> {
 /// Runs the scenarios, the migrations and the generated cases of ambient mode on one cluster of two nodes.
 pub(crate) fn run_ambient_tests(workspace: &Workspace) -> Result<Tally> {
     let ztunnel = find_ztunnel();
-    test_on_new_cluster(workspace, 2, ClusterContent::ambient(ztunnel.as_deref())?, |kubeconfig| {
-        let args = ScenarioArgs { kubeconfig: Some(kubeconfig.to_owned()), flags: vec![AMBIENT_FLAG.to_owned()] };
-        let mut tally = run_failure_tests(workspace, &args)?;
-        tally += run_generated_tests(workspace, &args)?;
-        Ok(tally)
-    })
+    test_on_new_cluster(
+        workspace,
+        2,
+        NetworkArgs::default(),
+        ClusterContent::ambient(ztunnel.as_deref())?,
+        |kubeconfig| {
+            let args = ScenarioArgs::on_cluster(kubeconfig, &[AMBIENT_FLAG]);
+            let mut tally = run_failure_tests(workspace, &args)?;
+            tally += run_generated_tests(workspace, &args)?;
+            Ok(tally)
+        },
+    )
 }
 
 /// Runs the program `name`, which needs the parts `tools`, on the cluster of `args` or on a new one.
@@ -233,11 +266,14 @@ fn run_scenarios(
     name: &str,
     tools: &[Part],
     (nodes, content): (u8, ClusterContent<'_>),
-    ScenarioArgs { kubeconfig, flags }: &ScenarioArgs,
+    ScenarioArgs { kubeconfig, network, flags }: &ScenarioArgs,
 ) -> Result<Tally> {
     let program = workspace.build_programs(Profile::Dev, &["mesh-tracer", name])?.join(name);
     if flags.iter().any(|flag| flag == "--help" || flag == "-h") {
         return Err(Command::new(program).arg("--help").exec()).with_context(|| format!("cannot start {name}"));
+    }
+    if flags.iter().any(|flag| flag == "--replay") {
+        return test_programs::run_and_count(Command::new(program).args(flags), Tally::parse);
     }
     setup::ensure(workspace, tools)?;
     let test = |kubeconfig: &Path| {
@@ -249,9 +285,9 @@ fn run_scenarios(
     match kubeconfig {
         Some(kubeconfig) => test(kubeconfig),
         None if flags.iter().any(|flag| flag == AMBIENT_FLAG) => {
-            test_on_new_cluster(workspace, 2, ClusterContent::ambient(find_ztunnel().as_deref())?, test)
+            test_on_new_cluster(workspace, 2, *network, ClusterContent::ambient(find_ztunnel().as_deref())?, test)
         }
-        None => test_on_new_cluster(workspace, nodes, content, test),
+        None => test_on_new_cluster(workspace, nodes, *network, content, test),
     }
 }
 
@@ -259,6 +295,7 @@ fn run_scenarios(
 fn test_on_new_cluster(
     workspace: &Workspace,
     nodes: u8,
+    network: NetworkArgs,
     content: ClusterContent<'_>,
     test: impl FnOnce(&Path) -> Result<Tally>,
 ) -> Result<Tally> {
@@ -266,8 +303,8 @@ fn test_on_new_cluster(
         bail!("a cluster is already running; stop it with `cargo xtask cluster down`");
     }
     // The cluster ends with xtask, so that an interrupted run leaves none in the way of the next.
-    let result =
-        start_lab(workspace, nodes, content, command_with_death_signal).and_then(|kubeconfig| test(&kubeconfig));
+    let result = start_lab(workspace, nodes, network, content, command_with_death_signal)
+        .and_then(|kubeconfig| test(&kubeconfig));
     // Stop the cluster even if only a part of it has started.
     let stopped = stop_cluster(workspace);
     let tally = result?;

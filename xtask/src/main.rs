@@ -151,7 +151,7 @@ enum ClusterTask {
         bare: bool,
         /// Install Istio's default profile as a named revision, in another namespace and with another domain, on nodes
         /// without pod CIDRs
-        #[arg(long, requires = "istio", conflicts_with = "bare")]
+        #[arg(long, requires = "istio", conflicts_with_all = ["bare", "cni"])]
         custom: bool,
         /// Leave out the workloads, and put the image of the real applications on the nodes
         #[arg(long, requires = "istio", conflicts_with_all = ["bare", "custom"])]
@@ -162,6 +162,8 @@ enum ClusterTask {
         #[arg(long, value_name = "FILE")]
         #[arg(help = format!("Use this program of ztunnel; {}", setup::istio::ZTUNNEL_HELP))]
         ztunnel: Option<std::path::PathBuf>,
+        #[command(flatten)]
+        network: cluster::NetworkArgs,
     },
     /// Test an installation from install to uninstall, on a new cluster
     Test,
@@ -175,6 +177,8 @@ enum ClusterTask {
     TestGenerated(ScenarioArgs),
     /// Check the labels of the harmless and breaking edits of `bench guard` with a real Istio
     TestEdits(ScenarioArgs),
+    /// Compare `explain` with a real Cilium on generated network policies
+    TestPolicies(ScenarioArgs),
     /// Stop the cluster that `up` started
     Down,
 }
@@ -218,12 +222,12 @@ fn main() -> ExitCode {
         Task::Lab { task: LabTask::Clean } => clean_lab(&workspace).map(|()| true),
         Task::Image { arch } => image::build_image(&workspace, arch).map(|_| true),
         Task::Push(args) => push::push_image(&workspace, args).map(|()| true),
-        Task::Cluster { task: ClusterTask::Up { nodes, ambient: true, ztunnel, .. } } => {
+        Task::Cluster { task: ClusterTask::Up { nodes, ambient: true, ztunnel, network, .. } } => {
             let ztunnel = ztunnel.or_else(cluster::find_ztunnel);
             let content = ClusterContent::ambient(ztunnel.as_deref());
-            content.and_then(|content| cluster::start_cluster(&workspace, nodes, content)).map(|_| true)
+            content.and_then(|content| cluster::start_cluster(&workspace, nodes, network, content)).map(|_| true)
         }
-        Task::Cluster { task: ClusterTask::Up { nodes, istio, bare, custom, apps, .. } } => {
+        Task::Cluster { task: ClusterTask::Up { nodes, istio, bare, custom, apps, network, .. } } => {
             let content = match (istio, bare) {
                 (false, _) => ClusterContent::Nothing,
                 (true, true) => ClusterContent::Mesh,
@@ -231,10 +235,13 @@ fn main() -> ExitCode {
                 (true, false) if custom => ClusterContent::CustomMeshAndWorkloads,
                 (true, false) => ClusterContent::MeshAndWorkloads,
             };
-            cluster::start_cluster(&workspace, nodes, content).map(|_| true)
+            cluster::start_cluster(&workspace, nodes, network, content).map(|_| true)
         }
         Task::Cluster { task: ClusterTask::TestFailures(args) } => {
             cluster::run_failure_tests(&workspace, &args).map(Tally::is_success)
+        }
+        Task::Cluster { task: ClusterTask::TestPolicies(args) } => {
+            cluster::run_policy_tests(&workspace, &args).map(Tally::is_success)
         }
         Task::Cluster { task: ClusterTask::TestApps(args) } => {
             cluster::run_app_tests(&workspace, &args).map(Tally::is_success)

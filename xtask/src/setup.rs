@@ -5,6 +5,7 @@
 //! run again.
 
 pub(crate) mod apps;
+pub(crate) mod cilium;
 pub(crate) mod client_targets;
 pub(crate) mod istio;
 pub(crate) mod kernel;
@@ -57,6 +58,10 @@ pub(crate) enum Part {
     /// The programs and images of Istio for a real cluster. This part is not in `ALL`, because it is built from a
     /// pinned commit of Istio, which may become unavailable.
     Istio,
+    /// The image and the chart of Cilium. Like `Istio`, this part is not in `ALL`.
+    Cilium,
+    /// The program that lists where eBPF programs are attached. Only a cluster with Cilium needs it.
+    Bpftool,
     /// An OpenTelemetry Collector and VictoriaLogs, for the export tests of `cargo xtask test --full`. This part is not
     /// in `ALL`, because it needs a Go compiler.
     Store,
@@ -148,6 +153,8 @@ impl Part {
             Part::Cross => rust_tools::missing_cross_compiler(),
             Part::IstioCrds => kubernetes::missing_crds(workspace),
             Part::Istio => istio::missing(workspace),
+            Part::Cilium => cilium::missing(workspace),
+            Part::Bpftool => debian::missing_programs(&cilium::BPFTOOL),
             Part::Store => store::missing(workspace),
             Part::Nginx => prebuilt::missing_nginx(workspace),
             Part::Musl => prebuilt::missing_musl(workspace),
@@ -182,6 +189,8 @@ impl Part {
             Part::Cross => rust_tools::install_cross_compiler(workspace),
             Part::IstioCrds => kubernetes::install_crds(workspace),
             Part::Istio => istio::install(workspace),
+            Part::Cilium => cilium::install(workspace),
+            Part::Bpftool => debian::install_programs(&cilium::BPFTOOL),
             Part::Store => store::install(workspace),
             Part::Nginx => prebuilt::install_nginx(workspace),
             Part::Musl => prebuilt::install_musl(workspace),

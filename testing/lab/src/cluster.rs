@@ -38,6 +38,25 @@ pub struct ClusterOptions {
     pub has_pod_cidrs: bool,
     /// Whether the kubelets give pods the DNS server of `istio/dns.yaml`. Otherwise, only pods with a `dnsConfig` have one.
     pub has_dns: bool,
+    pub network: PodNetwork,
+}
+
+impl ClusterOptions {
+    /// Returns the settings for nodes with pod CIDRs and the lab's own network, and without DNS.
+    pub fn new(nodes: u8, images: Vec<PathBuf>) -> Self {
+        Self { nodes, images, has_pod_cidrs: true, has_dns: false, network: PodNetwork::Bridge }
+    }
+}
+
+/// The components that connect pods and translate the addresses of Services.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum, serde::Serialize, serde::Deserialize)]
+pub enum PodNetwork {
+    /// A bridge on each node, routes between the nodes, and kube-proxy
+    Bridge,
+    /// Only kube-proxy. The nodes become Ready when you have installed a network plugin
+    Plugin,
+    /// The same without kube-proxy
+    PluginAlone,
 }
 
 /// A running cluster. Dropping it removes everything that it created. This cleanup also runs after a panic, SIGHUP,
@@ -50,7 +69,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster. Returns when every node is Ready and pods can be created.
+    /// Starts a cluster. Returns when pods can be created, and every node is Ready or waits for a network plugin.
     pub async fn up(options: &ClusterOptions) -> Result<Self> {
         programs::check_requirements()?;
         let programs = NodePrograms::locate()?;
@@ -60,7 +79,7 @@ impl Cluster {
         // From here on, dropping `run` removes everything that was created.
         let run = run::guard(Run::begin()?)?;
         config::write_credentials(folder.path(), options.nodes)?;
-        let namespaces = run.create_resource(|| create_network(&run, options.nodes))?;
+        let namespaces = run.create_resource(|| create_network(&run, options.nodes, options.network))?;
         start_registry(&run).await?;
         let kubectl = programs.kubernetes("kubectl");
         let mut nodes = Vec::new();
@@ -71,12 +90,13 @@ impl Cluster {
                 programs: programs.clone(),
                 images: options.images.clone(),
                 has_dns: options.has_dns,
+                network: options.network,
                 runc: runc_program(folder.path(), &tracer_lab, &programs)?,
             };
             nodes.push(NodeHandle::start(&run, netns, &tracer_lab, &settings)?);
         }
         let mut cluster = Self { kubectl, nodes, folder, _run: run };
-        cluster.wait_until_ready(options.has_pod_cidrs).await?;
+        cluster.wait_until_ready(options).await?;
         Ok(cluster)
     }
 
@@ -110,7 +130,7 @@ impl Cluster {
         run_program(self.kubectl().args(["delete", "node", &format!("node{number}")])).map(drop)
     }
 
-    async fn wait_until_ready(&mut self, has_pod_cidrs: bool) -> Result<()> {
+    async fn wait_until_ready(&mut self, options: &ClusterOptions) -> Result<()> {
         let api = self.api();
         let nodes = &self.nodes;
         let check_nodes = || nodes.iter().try_for_each(NodeHandle::check_running);
@@ -119,7 +139,7 @@ impl Cluster {
             Ok(count_items(&api, "/api/v1/nodes", |_| true).await == nodes.len())
         })
         .await?;
-        for number in (1..).take(if has_pod_cidrs { nodes.len() } else { 0 }) {
+        for number in (1..).take(if options.has_pod_cidrs { nodes.len() } else { 0 }) {
             let node = json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": format!("node{number}") } });
             let range = pod_range(number).to_string();
             api.patch(&node, "", &json!({ "spec": { "podCIDR": range, "podCIDRs": [range] } })).await?;
@@ -127,7 +147,8 @@ impl Cluster {
         let accounts = "/api/v1/namespaces/default/serviceaccounts";
         wait_until("the nodes are Ready", async || {
             check_nodes()?;
-            let ready = count_items(&api, "/api/v1/nodes", is_ready).await == nodes.len();
+            let ready = options.network != PodNetwork::Bridge
+                || count_items(&api, "/api/v1/nodes", is_ready).await == nodes.len();
             // The API server admits pods only if the ServiceAccount `default` exists.
             Ok(ready && count_items(&api, accounts, |account| account["metadata"]["name"] == "default").await == 1)
         })
@@ -196,7 +217,7 @@ const fn pod_range(number: u8) -> Ipv4Net {
 /// Creates the network namespaces of the nodes and returns them in order.
 ///
 /// A Linux bridge named `switch` connects the nodes and the machine. The bridge has its own network namespace.
-fn create_network(run: &Run, nodes: u8) -> Result<Vec<Netns>> {
+fn create_network(run: &Run, nodes: u8, network: PodNetwork) -> Result<Vec<Netns>> {
     let mut names = vec![run.netns_name("switch")];
     names.extend((1..=nodes).map(|number| run.netns_name(&format!("node{number}"))));
     let mut namespaces = Netns::create_all(&names)?;
@@ -221,7 +242,7 @@ fn create_network(run: &Run, nodes: u8) -> Result<Vec<Netns>> {
         .context("only one cluster can run at a time; stop the other one with `cargo xtask cluster down`")?;
     for (netns, number) in namespaces.iter().zip(1..=nodes) {
         netns.run_inside(|| {
-            run_ip_commands(&node_ip_commands(number, nodes))?;
+            run_ip_commands(&node_ip_commands(number, nodes, network))?;
             fs::write("/proc/sys/net/ipv4/ip_forward", "1").context("cannot turn on forwarding")
         })?;
     }
@@ -230,7 +251,7 @@ fn create_network(run: &Run, nodes: u8) -> Result<Vec<Netns>> {
 
 /// Returns the `ip` commands that give a node its address and its routes. There is no default route, so neither a node
 /// nor its pods can send a packet beyond the lab.
-fn node_ip_commands(number: u8, nodes: u8) -> Vec<String> {
+fn node_ip_commands(number: u8, nodes: u8, network: PodNetwork) -> Vec<String> {
     let mut batch = vec![
         "link set lo up".to_owned(),
         format!("address add {}/24 dev eth0", node_address(number)),
@@ -238,7 +259,7 @@ fn node_ip_commands(number: u8, nodes: u8) -> Vec<String> {
         // The kernel looks for a route to a Service's address before the rules of kube-proxy translate the address.
         format!("route add {SERVICE_RANGE} dev eth0"),
     ];
-    let others = (1..=nodes).filter(|other| *other != number);
+    let others = (1..=nodes).filter(|other| *other != number && network == PodNetwork::Bridge);
     batch.extend(others.map(|other| format!("route add {} via {}", pod_range(other), node_address(other))));
     batch
 }
@@ -323,7 +344,11 @@ mod tests {
         let script = r#"ip link add eth0 type veth peer name port && ip link set port up &&
             printf '%s\n' "$@" | ip -batch - && ip -json route show"#;
         let mut unshare = Command::new("unshare");
-        let routes = run_program(unshare.args(["--net", "sh", "-c", script, "sh"]).args(node_ip_commands(2, 3)));
+        let routes = run_program(unshare.args(["--net", "sh", "-c", script, "sh"]).args(node_ip_commands(
+            2,
+            3,
+            PodNetwork::Bridge,
+        )));
         let routes: Vec<Value> = serde_json::from_str(&routes.unwrap()).unwrap();
         let destinations: Vec<_> = routes.iter().map(|route| &route["dst"]).collect();
         assert_eq!(destinations, ["10.88.0.0/24", "10.96.0.0/16", "10.244.1.0/24", "10.244.3.0/24"]);

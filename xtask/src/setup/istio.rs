@@ -61,7 +61,7 @@ pub(super) fn missing(workspace: &Workspace) -> Option<String> {
 }
 
 pub(super) fn install(workspace: &Workspace) -> Result<()> {
-    let module = download_module(workspace, MODULE)?;
+    let module = download_module(&source_folder(workspace), MODULE)?;
     let build_folder = workspace.tools().join("build/istio");
     remove_leftover(&build_folder)?;
     let bin = build_folder.join("bin");
@@ -76,7 +76,7 @@ pub(super) fn install(workspace: &Workspace) -> Result<()> {
     build_image(&build_folder, &format!("pilot:{ISTIO_TAG}"), 1337, "/pilot-discovery", |root| {
         install_file(&bin.join("pilot-discovery"), root, "pilot-discovery")
     })?;
-    let definitions = download_module(workspace, GATEWAY_API_MODULE)?.join("config/crd/standard");
+    let definitions = download_module(&source_folder(workspace), GATEWAY_API_MODULE)?.join("config/crd/standard");
     shell::read_output(Command::new("cp").arg("-r").arg(definitions).arg(build_folder.join(GATEWAY_API_FOLDER)))?;
     let envoy = workspace.tools().join("envoy/envoy/_bin/envoy");
     build_image(&build_folder, &format!("proxyv2:{ISTIO_TAG}"), 0, "/usr/local/bin/pilot-agent", |root| {
@@ -95,19 +95,20 @@ pub(super) fn install(workspace: &Workspace) -> Result<()> {
     stamp(workspace)?.write()
 }
 
-/// Downloads a Go module and returns its folder.
+/// Downloads a dependency of the Go module in `source`, and returns its folder.
 ///
 /// Go requires version tags with the prefix `v`, which Istio's release tags lack. So `go.mod` pins Istio to a commit
 /// instead of a release. The download fails if this commit becomes unavailable.
-fn download_module(workspace: &Workspace, name: &str) -> Result<PathBuf> {
-    let output = go_command(&source_folder(workspace))
-        .args(["mod", "download", "-json", name])
-        .output()
-        .context("Go is not in the PATH")?;
+pub(super) fn download_module(source: &Path, name: &str) -> Result<PathBuf> {
+    let output =
+        go_command(source).args(["mod", "download", "-json", name]).output().context("Go is not in the PATH")?;
     let module: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
     let Some(folder) = module["Dir"].as_str() else {
         let reason = module["Error"].as_str().map_or_else(|| String::from_utf8_lossy(&output.stderr), Into::into);
-        bail!("cannot download the Go module {name}: {}; only tasks with a real Istio need it", reason.trim());
+        bail!(
+            "cannot download the Go module {name}: {}; only tasks with a real Istio or Cilium need it",
+            reason.trim()
+        );
     };
     Ok(PathBuf::from(folder))
 }

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, SanType};
 use serde::{Deserialize, Serialize};
 
-use super::{API_ADDRESS, POD_RANGE, REGISTRY_ADDRESS, SERVICE_RANGE, node_address, pod_range};
+use super::{API_ADDRESS, POD_RANGE, PodNetwork, REGISTRY_ADDRESS, SERVICE_RANGE, node_address, pod_range};
 use crate::kubernetes::{ApiClient, render_kubeconfig, service_account_keys};
 use crate::programs::NodePrograms;
 use crate::tls::{CertificateAuthority, SignedCertificate, distinguished_name};
@@ -26,6 +26,7 @@ pub(super) struct NodeSettings {
     pub(super) programs: NodePrograms,
     pub(super) images: Vec<PathBuf>,
     pub(super) has_dns: bool,
+    pub(super) network: PodNetwork,
     pub(super) runc: PathBuf,
 }
 
@@ -46,13 +47,13 @@ impl NodeSettings {
             ("containerd.toml", self.containerd_config()),
             ("kubelet.yaml", self.kubelet_config()),
             ("proxy.yaml", self.proxy_config()),
-            ("cni/10-pods.conflist", self.cni_config()),
         ];
+        let bridge = (self.network == PodNetwork::Bridge).then(|| ("cni/10-pods.conflist", self.cni_config()));
         for folder in ["cni", "log", "certificates", "kubelet", "containerd", "networks"] {
             let folder = node_folder.join(folder);
             fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
         }
-        for (file, text) in files {
+        for (file, text) in files.into_iter().chain(bridge) {
             fs::write(node_folder.join(file), text).with_context(|| format!("cannot write {file}"))?;
         }
         Ok(())
@@ -213,9 +214,9 @@ pub(super) fn controller_programs(folder: &Path) -> [KubernetesProgram; 2] {
     ]
 }
 
-/// Returns the programs that run on every node. Their configuration files, kubelet.yaml and proxy.yaml, are in
-/// `node_folder`.
-pub(super) fn node_programs(folder: &Path, number: u8, node_folder: &Path) -> [KubernetesProgram; 2] {
+/// Returns the programs that run on every node.
+pub(super) fn node_programs(node: &NodeSettings) -> Vec<KubernetesProgram> {
+    let (folder, number, node_folder) = (&node.folder, node.number, node.node_folder());
     let kubelet = vec![
         format!("--config={}", node_folder.join("kubelet.yaml").display()),
         format!("--kubeconfig={}", kubeconfig_of(folder, &kubelet_user(number)).display()),
@@ -224,10 +225,11 @@ pub(super) fn node_programs(folder: &Path, number: u8, node_folder: &Path) -> [K
         format!("--cert-dir={}", node_folder.join("certificates").display()),
     ];
     let proxy = vec![format!("--config={}", node_folder.join("proxy.yaml").display())];
-    [
-        KubernetesProgram { program: "kubelet", flags: kubelet },
-        KubernetesProgram { program: "kube-proxy", flags: proxy },
-    ]
+    let mut programs = vec![KubernetesProgram { program: "kubelet", flags: kubelet }];
+    if node.network != PodNetwork::PluginAlone {
+        programs.push(KubernetesProgram { program: "kube-proxy", flags: proxy });
+    }
+    programs
 }
 
 pub(super) const ADMIN: &str = "admin";

@@ -18,7 +18,7 @@ use rustix::system::sethostname;
 use serde_json::Value;
 
 use super::config::{self, KubernetesProgram, NodeSettings};
-use super::run_program;
+use super::{PodNetwork, run_program};
 use crate::kubernetes::{etcd_flags, wait_until};
 
 #[derive(Args)]
@@ -98,6 +98,10 @@ fn set_up_mounts(node: &NodeSettings) -> Result<()> {
     }
     sethostname(format!("node{}", node.number).as_bytes()).context("cannot name the node")?;
     mount("cgroup2", CGROUP_FOLDER, "cgroup2", MountFlags::empty(), None).context("cannot mount cgroup2")?;
+    if node.network != PodNetwork::Bridge {
+        // Each mount of this type is a new, empty file system. So the objects that a plugin pins end with the node.
+        mount("bpf", "/sys/fs/bpf", "bpf", MountFlags::empty(), None).context("cannot mount a BPF file system")?;
+    }
     delegate_controllers()
 }
 
@@ -154,7 +158,7 @@ async fn start_programs(node: &NodeSettings) -> Result<BTreeMap<u32, &'static st
     })
     .await?;
     let control = if is_control_plane { config::controller_programs(folder).into_iter().collect() } else { Vec::new() };
-    for program in control.into_iter().chain(config::node_programs(folder, *number, &node.node_folder())) {
+    for program in control.into_iter().chain(config::node_programs(node)) {
         let (name, command) = kubernetes(program);
         start(name, command)?;
     }

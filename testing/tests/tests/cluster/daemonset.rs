@@ -28,7 +28,7 @@ async fn the_readme_leads_to_four_classes_in_prometheus() {
     // The image of mesh-tracer is not among these, so the nodes must pull it.
     let images = ["images/sidecar.tar", "images/prometheus.tar"].map(|file| Workspace::current().tools().join(file));
     assert!(images.iter().all(|image| image.is_file()), "run this test with `cargo xtask test --only daemonset`");
-    let options = ClusterOptions { nodes: 2, images: images.into(), has_pod_cidrs: true, has_dns: false };
+    let options = ClusterOptions::new(2, images.into());
     let cluster = Cluster::up(&options).await.unwrap();
     let kubectl = Kubectl::new(&cluster);
     let mesh = StoredMesh::deploy(&cluster, "demo", &WORKLOADS).await.unwrap();

@@ -31,9 +31,7 @@ fn crate_path(path: &str) -> PathBuf {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: a Kubernetes of two nodes, four minutes"]
 async fn installs_traces_upgrades_and_uninstalls() {
-    let cluster = Cluster::up(&ClusterOptions { nodes: 2, images: Vec::new(), has_pod_cidrs: true, has_dns: false })
-        .await
-        .unwrap();
+    let cluster = Cluster::up(&ClusterOptions::new(2, Vec::new())).await.unwrap();
     let kubectl = Kubectl::new(&cluster);
     let probes = loaded_probes();
     assert!(probes.is_empty(), "another tracer runs on this machine: {probes:?}");

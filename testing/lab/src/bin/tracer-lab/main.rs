@@ -15,7 +15,7 @@ use serde_json::json;
 use tracer_lab::apps::client;
 use tracer_lab::apps::server::ServerArgs;
 use tracer_lab::apps::session::SessionArgs;
-use tracer_lab::cluster::{Cluster, ClusterOptions, NodeArgs, REGISTRY_ADDRESS, RuncArgs};
+use tracer_lab::cluster::{Cluster, ClusterOptions, NodeArgs, PodNetwork, REGISTRY_ADDRESS, RuncArgs};
 use tracer_lab::traffic::grpc::GrpcArgs;
 use tracer_lab::traffic::keep_alive::KeepAliveArgs;
 use tracer_lab::ztunnel::ZtunnelArgs;
@@ -163,12 +163,15 @@ struct ClusterArgs {
     /// Give every pod the DNS server at 10.96.0.10
     #[arg(long)]
     dns: bool,
+    /// Choose what connects the pods
+    #[arg(long, value_enum, default_value = "bridge")]
+    network: PodNetwork,
 }
 
 impl ClusterArgs {
     fn run(self) -> Result<bool> {
-        let Self { nodes, images, no_pod_cidrs, dns } = self;
-        let options = ClusterOptions { nodes, images, has_pod_cidrs: !no_pod_cidrs, has_dns: dns };
+        let Self { nodes, images, no_pod_cidrs, dns, network } = self;
+        let options = ClusterOptions { nodes, images, has_pod_cidrs: !no_pod_cidrs, has_dns: dns, network };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let cluster = runtime.block_on(Cluster::up(&options))?;
         let (kubeconfig, folder) = (cluster.kubeconfig(), cluster.folder());
