@@ -30,11 +30,17 @@ impl Explainer<'_> {
         if case.calls.is_empty() {
             return Ok(Vec::new());
         }
+        let questions: Vec<_> = case.calls.iter().map(|(call, _)| write_question(call).to_string()).collect();
+        let answers = self.ask(&case.objects, &questions).with_context(|| case.origin.to_string())?;
+        Ok(case.calls.iter().zip(&answers).map(|((call, truth), answer)| grade_answer(call, truth, answer)).collect())
+    }
+
+    /// Returns the answer to each line of `explain --batch`, on the shared objects and these.
+    pub(crate) fn ask(&self, objects: &[Value], questions: &[String]) -> Result<Vec<Value>> {
         let folder = tempfile::tempdir().context("cannot create a temporary folder")?;
         let (facts, batch) = (folder.path().join("cluster.json"), folder.path().join("calls.jsonl"));
-        let objects: Vec<_> = self.world.iter().chain(&case.objects).collect();
+        let objects: Vec<_> = self.world.iter().chain(objects).collect();
         fs::write(&facts, json!({ "apiVersion": "v1", "kind": "List", "items": objects }).to_string())?;
-        let questions: Vec<_> = case.calls.iter().map(|(call, _)| write_question(call).to_string()).collect();
         fs::write(&batch, questions.join("\n"))?;
         let mut explain = Command::new(&self.program);
         explain.args(["explain", "--output=json", "--facts"]).arg(facts).arg("--batch").arg(batch);
@@ -43,8 +49,8 @@ impl Explainer<'_> {
         let answers =
             serde_json::Deserializer::from_slice(&output.stdout).into_iter().collect::<Result<Vec<Value>, _>>()?;
         let stderr = String::from_utf8_lossy(&output.stderr);
-        ensure!(answers.len() == case.calls.len(), "`explain` left calls of {} unanswered: {stderr}", case.origin);
-        Ok(case.calls.iter().zip(&answers).map(|((call, truth), answer)| grade_answer(call, truth, answer)).collect())
+        ensure!(answers.len() == questions.len(), "`explain` left calls unanswered: {stderr}");
+        Ok(answers)
     }
 
     /// Writes `cluster.yaml`, the `args` of `explain`, its answer and the truth of one call to a folder.

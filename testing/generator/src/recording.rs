@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -53,13 +54,13 @@ impl RecordedCase {
 
 /// The cases of one run.
 #[derive(Serialize, Deserialize)]
-pub struct Recording {
+pub struct Recording<Case = RecordedCase> {
     /// The objects that all cases share.
     pub world: Vec<Value>,
-    pub cases: Vec<RecordedCase>,
+    pub cases: Vec<Case>,
 }
 
-impl Recording {
+impl<Case: Serialize + DeserializeOwned> Recording<Case> {
     pub fn read(file: &Path) -> Result<Self> {
         let mut json = Vec::new();
         let read = File::open(file).and_then(|file| GzDecoder::new(file).read_to_end(&mut json));

@@ -4,6 +4,7 @@
 //! This crate uses mesh-tracer and the lab only as programs. It depends on no other crate of the workspace, so a
 //! change in them never recompiles xtask.
 
+pub mod cilium;
 pub mod istio_files;
 pub mod kubectl;
 pub mod processes;

@@ -14,7 +14,7 @@ const AMBIENT: (&str, &[&str]) = ("ambient.json.gz", &["ambient"]);
 /// Fails on any disagreement. `ask` chooses the questions of a case.
 fn compare_recording((file, families): (&str, &[&str]), ask: fn(&RecordedCase) -> RecordedCase) -> Score {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/data/generated").join(file);
-    let recording = Recording::read(&file).unwrap();
+    let recording: Recording = Recording::read(&file).unwrap();
     let explainer = Explainer { program: env!("CARGO_BIN_EXE_mesh-tracer").into(), world: &recording.world };
     let (mut score, mut disagreements) = (Score::default(), Vec::new());
     for case in recording.cases.iter().map(ask) {

@@ -121,7 +121,7 @@ fn run(workspace: &Workspace, options: &Options) -> Result<Tally> {
         run_on_cluster(workspace, &target.join("generated/programs"), program, &mut report)?;
     } else {
         for file in &options.replay {
-            let recording = Recording::read(file)?;
+            let recording: Recording = Recording::read(file)?;
             let explainer = Explainer { program: program.clone(), world: &recording.world };
             let is_chosen = |case: &&RecordedCase| options.only.is_empty() || options.only.contains(&case.origin.seed);
             for case in recording.cases.iter().filter(is_chosen) {
