@@ -260,6 +260,28 @@ pub(crate) fn run_ambient_tests(workspace: &Workspace) -> Result<Tally> {
     )
 }
 
+/// Runs the Istio calls, the tests of Cilium and generated policies on two nodes, with and without kube-proxy.
+pub(crate) fn run_cilium_tests(workspace: &Workspace) -> Result<Tally> {
+    setup::ensure(workspace, &[Part::MeshPrograms, Part::Bpftool])?;
+    let machine = confinement::MachineState::read()?;
+    let mut total = Tally::default();
+    for network in NetworkArgs::CILIUM_MODES {
+        total += test_on_new_cluster(workspace, 2, network, ClusterContent::MeshAndWorkloads, |kubeconfig| {
+            let mut tally = Tally::default();
+            // `test` leaves other PeerAuthentications behind, and generated policies cut the mesh off from istiod.
+            for step in ["cilium", "test"] {
+                tally += test_programs::run_and_count(istio_tests(workspace)?.arg(step).arg(kubeconfig), Tally::parse)?;
+            }
+            tally += run_policy_tests(workspace, &ScenarioArgs::on_cluster(kubeconfig, &["--cases=20"]))?;
+            tally.run_item("Cilium has not changed this machine", || {
+                machine.check_untouched(network.has_socket_balancing()).map(|()| String::new())
+            });
+            Ok(tally)
+        })?;
+    }
+    Ok(total)
+}
+
 /// Runs the program `name`, which needs the parts `tools`, on the cluster of `args` or on a new one.
 fn run_scenarios(
     workspace: &Workspace,

@@ -1,6 +1,7 @@
 //! Makes the calls of `testing/lab/istio/calls.txt`. For each call, three descriptions must agree: the client's result,
 //! mesh-tracer's record, and the access log of the client's proxy (if the client has a proxy).
 
+mod cilium;
 mod network_policy;
 mod nodes;
 mod strict;
@@ -17,6 +18,7 @@ use tracer_harness::tally::Tally;
 use crate::fixes;
 use crate::mesh::{Installation, IstioMesh};
 
+pub(crate) use cilium::check_cilium;
 pub(crate) use network_policy::check_network_policies;
 
 /// A line of `calls.txt`. An expected value may list alternatives: `503|timeout` accepts either result.

@@ -11,6 +11,7 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use clap::{Args, Parser};
+use tracer_harness::tally::Tally;
 use tracer_harness::workspace::Workspace;
 
 use crate::mesh::{Installation, IstioMesh};
@@ -30,6 +31,8 @@ enum IstioStep {
     Test(ClusterArgs),
     /// Run only the part of `test` that checks NetworkPolicies
     NetworkPolicies(ClusterArgs),
+    /// Check restarts, policies and socket load balancing on two nodes with Cilium
+    Cilium(ClusterArgs),
 }
 
 #[derive(Args)]
@@ -58,12 +61,14 @@ fn run_step(step: IstioStep, workspace: &Workspace) -> Result<bool> {
     match step {
         IstioStep::Install { cluster, bare } => installation::install(&cluster.open(workspace)?, bare).map(|()| true),
         IstioStep::NetworkPolicies(cluster) => calls::check_network_policies(&cluster.open(workspace)?).map(|_| true),
-        IstioStep::Test(cluster) => {
-            let tally = calls::check_calls(&cluster.open(workspace)?)?;
-            println!("{tally}");
-            Ok(tally.is_success())
-        }
+        IstioStep::Test(cluster) => calls::check_calls(&cluster.open(workspace)?).map(report_tally),
+        IstioStep::Cilium(cluster) => calls::check_cilium(&cluster.open(workspace)?).map(report_tally),
     }
+}
+
+fn report_tally(tally: Tally) -> bool {
+    println!("{tally}");
+    tally.is_success()
 }
 
 fn main() -> ExitCode {

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use serde_json::Value;
 use tracer_harness::istio_files::{istio_folder, source_folder};
 use tracer_harness::kubectl::Kubectl;
 use tracer_harness::shell;
@@ -85,6 +86,13 @@ impl<'w> IstioMesh<'w> {
     /// Returns a command for the `mesh-tracer` on this machine, as a user runs it beside kubectl.
     pub(crate) fn client(&self) -> Result<Command> {
         Ok(self.kubectl.client(std::env::current_exe()?.with_file_name("mesh-tracer")))
+    }
+
+    /// Runs mesh-tracer, and returns its answer whatever the exit status is.
+    pub(crate) fn ask(&self, args: &[&str]) -> Result<Value> {
+        let output = self.client()?.args(args).output()?;
+        let errors = String::from_utf8_lossy(&output.stderr);
+        serde_json::from_slice(&output.stdout).with_context(|| format!("{args:?} has no answer: {errors}"))
     }
 
     pub(crate) fn istioctl(&self, args: &[&str]) -> Result<()> {

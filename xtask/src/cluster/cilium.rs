@@ -40,6 +40,12 @@ enum SocketBalancing {
 }
 
 impl NetworkArgs {
+    /// Cilium beside kube-proxy, and instead of it.
+    pub(super) const CILIUM_MODES: [Self; 2] = [
+        Self { cni: Some(NetworkPlugin::Cilium), replace_kube_proxy: false, socket_lb: None },
+        Self { cni: Some(NetworkPlugin::Cilium), replace_kube_proxy: true, socket_lb: None },
+    ];
+
     pub(super) fn with_cilium(self) -> Self {
         Self { cni: Some(NetworkPlugin::Cilium), ..self }
     }

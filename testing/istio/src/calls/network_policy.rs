@@ -5,6 +5,7 @@ mod enforcer;
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
+use tracer_harness::cilium;
 use tracer_harness::kubectl::join_commands;
 use tracer_harness::processes::pause;
 
@@ -27,17 +28,21 @@ unseen      netpol-lab/web     netpol-lab/plain:8080       http  503            
 struct PolicyTest<'m> {
     mesh: &'m IstioMesh<'m>,
     enforcer: Enforcer<'m>,
+    /// The agents of Cilium. If the cluster has any, they enforce the policies instead of `enforcer`.
+    agents: Vec<String>,
     addresses: Addresses,
 }
 
 /// Runs the test in a namespace of its own, which it deletes afterwards.
 pub(crate) fn check_network_policies(mesh: &IstioMesh<'_>) -> Result<String> {
     mesh.kubectl.apply_file("network-policy.yaml")?;
-    let mut test = PolicyTest { mesh, enforcer: Enforcer::new(mesh, NAMESPACE), addresses: Addresses::new() };
+    let agents = cilium::list_agents(&mesh.kubectl)?;
+    let remark = if agents.is_empty() { "enforced with the lab's own drop rules" } else { "enforced by Cilium" };
+    let mut test = PolicyTest { mesh, enforcer: Enforcer::new(mesh, NAMESPACE), agents, addresses: Addresses::new() };
     let result = test.run();
     test.enforcer.stop()?;
     mesh.kubectl.run(&["delete", "namespace", NAMESPACE])?;
-    result.map(|()| "enforced with the lab's own drop rules".to_owned())
+    result.map(|()| remark.to_owned())
 }
 
 impl PolicyTest<'_> {
@@ -47,21 +52,28 @@ impl PolicyTest<'_> {
         let calls: Vec<ExpectedCall> = CALLS.lines().filter_map(ExpectedCall::parse).collect();
         let [fixed, other_port, other_client, unseen] = &calls[..] else { bail!("CALLS lacks a call") };
         let denied = [fixed, other_port, other_client];
+        if !self.agents.is_empty() {
+            self.mesh.kubectl.run(&["delete", "networkpolicy", POLICY, "-n", NAMESPACE])?;
+        }
         self.wait_until_working(&denied).context("without enforcement")?;
 
-        self.enforcer.enforce()?;
+        self.mesh.kubectl.apply_file("network-policy.yaml")?;
+        self.enforce()?;
         let flow = self.check_drops(&denied, POLICY)?;
-        self.apply_policies(&self.ask(&["explain", "--kube", &flow, "-o=json"])?)?;
+        self.apply_policies(&self.mesh.ask(&["explain", "--kube", &flow, "-o=json"])?)?;
         self.wait_until_working(&[fixed]).context("after the printed fix")?;
         self.check_drops(&[other_port, other_client], POLICY).context("after the fix for another call")?;
 
         self.mesh.kubectl.run(&["delete", "networkpolicies", "--all", "-n", NAMESPACE])?;
-        self.enforcer.enforce()?;
+        self.enforce()?;
         self.wait_until_working(&denied).context("without policies")?;
-        self.apply_policies(&self.ask(&["impact", "-A", "--network-policies", NAMESPACE, "-o=json"])?)?;
+        self.apply_policies(&self.mesh.ask(&["impact", "-A", "--network-policies", NAMESPACE, "-o=json"])?)?;
         ensure!(self.find_failing(&denied)?.is_empty(), "the proposed policies deny a call that was seen");
         self.check_drops(&[unseen], "default-deny").context("with the proposed policies")?;
 
+        if !self.agents.is_empty() {
+            return Ok(());
+        }
         self.enforcer.stop()?;
         self.mesh.kubectl.run(&["delete", "networkpolicy", "plain-allow", "-n", NAMESPACE])?;
         self.check_without_enforcement(other_client)
@@ -78,7 +90,7 @@ impl PolicyTest<'_> {
             let mismatches = call.mismatches(answer, record, None);
             ensure!(mismatches.is_empty(), "{}: {}", call.id, mismatches.join("; "));
             let flow = record.and_then(|record| record["id"].as_str()).context("a record has no ID")?;
-            let explanation = self.ask(&["explain", "--kube", flow, "-o=json"])?.to_string();
+            let explanation = self.mesh.ask(&["explain", "--kube", flow, "-o=json"])?.to_string();
             ensure!(explanation.contains(policy), "the explanation of {} lacks the policy: {explanation}", call.id);
             flows.push(flow.to_owned());
         }
@@ -127,16 +139,17 @@ impl PolicyTest<'_> {
         bail!("these calls fail: {}", failing.join(", "))
     }
 
-    /// Runs mesh-tracer, and returns its answer whatever the exit status is.
-    fn ask(&self, args: &[&str]) -> Result<Value> {
-        let output = self.mesh.client()?.args(args).output()?;
-        let errors = String::from_utf8_lossy(&output.stderr);
-        serde_json::from_slice(&output.stdout).with_context(|| format!("{args:?} has no answer: {errors}"))
+    fn enforce(&mut self) -> Result<()> {
+        if self.agents.is_empty() {
+            self.enforcer.enforce()
+        } else {
+            cilium::wait_for_policies(&self.mesh.kubectl, &self.agents).map(drop)
+        }
     }
 
     /// Runs the commands of an answer, and enforces the resulting policies.
     fn apply_policies(&mut self, answer: &Value) -> Result<()> {
         self.mesh.kubectl.paste(&join_commands(answer)?)?;
-        self.enforcer.enforce()
+        self.enforce()
     }
 }

@@ -71,7 +71,7 @@ pub(super) fn check_strict_plan(
 
 /// Repeats the calls until `action` returns, with one thread for each client. Returns a description of each failed
 /// call.
-fn call_during(
+pub(super) fn call_during(
     mesh: &IstioMesh<'_>,
     calls: &[&ExpectedCall],
     addresses: &Addresses,
