@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use libdeflater::{CompressionLvl, Compressor};
 use serde_json::{Value, json};
 
 use crate::shell;
@@ -66,12 +67,12 @@ pub(crate) fn pack_image(root: &Path, config: &ImageConfig, archive: &Path) -> R
     normalize_modes(root)?;
     shell::run(Command::new("tar").arg("-C").arg(root).args(REPRODUCIBLE).arg("-cf").arg(&layer).arg("."))?;
     let layer_digest = sha256_of(&layer)?;
-    let (layer, media_type) = match config.layer {
+    let media_type = match config.layer {
         LayerFormat::Compressed => {
-            shell::run(Command::new("gzip").args(["-9", "--no-name"]).arg(&layer))?;
-            (work.join("layer.tar.gz"), "application/vnd.oci.image.layer.v1.tar+gzip")
+            compress_file(&layer)?;
+            "application/vnd.oci.image.layer.v1.tar+gzip"
         }
-        LayerFormat::Plain => (layer, "application/vnd.oci.image.layer.v1.tar"),
+        LayerFormat::Plain => "application/vnd.oci.image.layer.v1.tar",
     };
     let layer = add_blob(&work, &layer)?;
     let image_config = json!({
@@ -101,6 +102,16 @@ pub(crate) fn pack_image(root: &Path, config: &ImageConfig, archive: &Path) -> R
     shell::run(Command::new("tar").arg("-C").arg(&work).args(REPRODUCIBLE).arg("-cf").arg(archive).args(parts))?;
     fs::remove_dir_all(&work).with_context(|| format!("cannot remove {}", work.display()))?;
     Ok(format!("sha256:{}", manifest.digest))
+}
+
+/// Compresses a file in place, in gzip's format, which every runtime accepts. libdeflate's result is about 3 % smaller
+/// than that of `gzip -9`.
+fn compress_file(file: &Path) -> Result<()> {
+    let plain = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let mut compressor = Compressor::new(CompressionLvl::best());
+    let mut compressed = vec![0; compressor.gzip_compress_bound(plain.len())];
+    let size = compressor.gzip_compress(&plain, &mut compressed).context("cannot compress the layer")?;
+    fs::write(file, &compressed[..size]).with_context(|| format!("cannot write {}", file.display()))
 }
 
 /// Combines the image archives of several architectures into one multi-platform image. The result is a folder in the
@@ -177,6 +188,17 @@ mod tests {
             assert_eq!(fs::metadata(root.join(name)).unwrap().permissions().mode() & 0o7777, after, "{name}");
         }
         fs::remove_dir_all(root).unwrap();
+    }
+
+    #[test]
+    fn gzip_restores_a_compressed_file() {
+        let (file, text) =
+            (std::env::temp_dir().join(format!("xtask-gzip-{}", std::process::id())), include_str!("oci.rs"));
+        fs::write(&file, text).unwrap();
+        compress_file(&file).unwrap();
+        assert!(fs::read(&file).unwrap().len() < text.len() / 2);
+        assert_eq!(shell::read_output(Command::new("gzip").arg("-dc").arg(&file)).unwrap(), text);
+        fs::remove_file(file).unwrap();
     }
 
     #[test]
