@@ -10,13 +10,19 @@ use crate::socket_map::open_hash_maps;
 /// Keeps this thread on its CPU, because a new entry of an LRU map ages only while its own CPU adds further ones. Returns how
 /// many entries surely replace all those of a map with this size.
 fn prepare_flood(size: usize) -> usize {
+    // SAFETY: the call has no arguments.
+    assert!(move_to_cpu(unsafe { libc::sched_getcpu() }.try_into().expect("a CPU")));
+    3 * (size + 128 * aya::util::online_cpus().expect("CPUs").len())
+}
+
+/// Pins this thread to a CPU. Returns `false` if its cgroup excludes that CPU.
+fn move_to_cpu(cpu: u32) -> bool {
     // SAFETY: the set consists of integers, and lives during the calls.
     unsafe {
         let mut cpus: libc::cpu_set_t = std::mem::zeroed();
-        libc::CPU_SET(libc::sched_getcpu().try_into().expect("a CPU"), &mut cpus);
-        assert_eq!(libc::sched_setaffinity(0, size_of_val(&cpus), &raw const cpus), 0);
+        libc::CPU_SET(cpu as usize, &mut cpus);
+        libc::sched_setaffinity(0, size_of_val(&cpus), &raw const cpus) == 0
     }
-    3 * (size + 128 * aya::util::online_cpus().expect("CPUs").len())
 }
 
 fn describe_each<const N: usize>(trace: &mut Trace, pods: [&DnsPod; N]) -> [Vec<String>; N] {
@@ -24,6 +30,23 @@ fn describe_each<const N: usize>(trace: &mut Trace, pods: [&DnsPod; N]) -> [Vec<
     pods.map(|pod| {
         describe(&events.extract_if(.., |one| one.socket.owner.netns == pod.namespace.id).collect::<Vec<_>>())
     })
+}
+
+/// The reserves of 32 CPUs are as large as the map of labels on a small node. `cargo xtask test --only cpus` has that many.
+#[tokio::test]
+async fn the_reserves_of_all_cpus_evict_no_fresh_label() {
+    let [healthy, wandering, busy] = ["127.9.0.34"; 3].map(DnsPod::new);
+    let mut trace = healthy.trace();
+    for cpu in aya::util::online_cpus().expect("CPUs") {
+        if move_to_cpu(cpu) {
+            wandering.ask(&format!("cpu{cpu}"), A, NXDOMAIN);
+        }
+    }
+    healthy.ask("db.blog.shop.svc.cluster.local", A, NXDOMAIN);
+    (0..600).for_each(|number| busy.ask(&format!("n{number}"), A, NXDOMAIN));
+    healthy.ask("db.blog.svc.cluster.local", A, FOUND);
+    healthy.search("sevrer", NXDOMAIN);
+    assert_eq!(describe_each(&mut trace, [&healthy]), [["1 nxdomain sevrer"]]);
 }
 
 #[tokio::test]
