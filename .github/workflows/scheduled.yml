@@ -22,6 +22,8 @@ jobs:
         - demo
         - probes
         - vm
+        - cpus
+        - arm64
         - browser
         - store
         - cluster

@@ -22,6 +22,8 @@ use crate::setup::{self, Part};
 use crate::shell;
 use crate::workspace::{Profile, Workspace};
 
+pub(crate) const MESH_FOLDER: &str = "testing/lab/meshes/demo";
+
 /// The longest time to wait for the next record. It must exceed 5 s, because the daemon reports a stalled connection
 /// only after 5 s without payload.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(8);
@@ -38,28 +40,39 @@ pub(crate) fn run_demo(workspace: &Workspace, keep: bool, kube: bool) -> Result<
         setup::ensure(workspace, &Part::API)?;
     }
     let programs = workspace.build_programs(Profile::Dev, &["mesh-tracer", "tracer-lab"])?;
+    run_with_programs(workspace, &programs, &workspace.target_folder()?, keep, kube)
+}
+
+/// Runs the demo with `mesh-tracer` and `tracer-lab` of the folder `programs`. Writes its files to `target/demo`.
+pub(crate) fn run_with_programs(
+    workspace: &Workspace,
+    programs: &Path,
+    target: &Path,
+    keep: bool,
+    kube: bool,
+) -> Result<bool> {
     let elapsed = shell::start_stopwatch();
-    let folder = create_demo_folder(workspace)?;
-    let mesh = later_requests::copy_mesh_with_limits(&workspace.root().join("testing/lab/meshes/demo"), &folder)?;
+    let folder = create_demo_folder(target)?;
+    let mesh = later_requests::copy_mesh_with_limits(&workspace.root().join(MESH_FOLDER), &folder)?;
     gateway::add_gateway(&mesh)?;
     let expected = count_calls(&mesh)?;
 
     let cluster = mesh.join("cluster.yaml");
-    let mut server = kube.then(|| start_api_server(workspace, &programs, &cluster)).transpose()?;
+    let mut server = kube.then(|| start_api_server(workspace, programs, &cluster)).transpose()?;
     let facts = server.as_ref().map_or(FactsSource::File(&cluster), |server| FactsSource::Kube(&server.kubeconfig));
-    let daemon = Daemon::start(&programs, &folder, facts, &[])?;
+    let daemon = Daemon::start(programs, &folder, facts, &[])?;
     println!("mesh-tracer is running. Starting the mesh, which makes {expected} calls:\n");
     let _live = daemon.observe(&["--follow"], Stdio::inherit())?;
     let mut records = daemon.observe(&["--follow", "--output", "json"], Stdio::piped())?;
     let records = read_lines(&mut records)?;
 
-    let mut lab = processes::start_lab(&programs, &mesh, !keep)?;
+    let mut lab = processes::start_lab(programs, &mesh, !keep)?;
     let output = read_lines(&mut lab)?;
     let mut verdicts = CallVerdicts::new(read_calls(&output, expected)?);
     collect_records(&records, &mut verdicts);
 
     println!("\nReal clients keep their connections open. Now some later requests fail:\n");
-    let (later_rows, later_problems) = later_requests::run_sessions(&programs, &records)?;
+    let (later_rows, later_problems) = later_requests::run_sessions(programs, &records)?;
 
     let mut rows: Vec<_> = verdicts.iter().map(|(call, record)| table_row(call, record.as_ref())).collect();
     rows.extend(later_rows);
@@ -82,7 +95,7 @@ pub(crate) fn run_demo(workspace: &Workspace, keep: bool, kube: bool) -> Result<
     let limit = if memory < MAX_MEMORY { "" } else { ", which is too much" };
     println!("mesh-tracer uses {:.1} MB of memory{limit}.", memory as f64 / 1e6);
     if keep {
-        print_instructions(&daemon, &programs, workspace);
+        print_instructions(&daemon, programs, workspace);
         lab.child.wait().context("cannot read the exit status of the lab")?;
     }
     Ok(problems.is_empty() && memory < MAX_MEMORY)
@@ -114,8 +127,8 @@ fn count_calls(mesh: &Path) -> Result<usize> {
 }
 
 /// Creates the empty folder `target/demo` for the daemon's socket, journal and log. The folder remains after the demo.
-fn create_demo_folder(workspace: &Workspace) -> Result<PathBuf> {
-    let folder = workspace.target_folder()?.join("demo");
+fn create_demo_folder(target: &Path) -> Result<PathBuf> {
+    let folder = target.join("demo");
     if folder.exists() {
         fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display()))?;
     }

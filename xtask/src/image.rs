@@ -55,6 +55,14 @@ impl Architecture {
         }
     }
 
+    /// Makes `cargo` build for this architecture.
+    pub(crate) fn select_target(self, cargo: &mut Command) {
+        cargo.args(["--target", self.rust_target()]);
+        if self == Self::Arm64 && self != Self::HERE {
+            cargo.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "aarch64-linux-gnu-gcc");
+        }
+    }
+
     fn required_parts(self) -> Vec<Part> {
         let mut parts = vec![Part::CargoAuditable];
         if self != Self::HERE {
@@ -149,12 +157,8 @@ pub(crate) enum Linking {
 pub(crate) fn build_program(workspace: &Workspace, architecture: Architecture, linking: Linking) -> Result<PathBuf> {
     setup::ensure(workspace, &architecture.required_parts())?;
     let target = architecture.rust_target();
-    let variable = |name: &str| format!("CARGO_TARGET_{}_{name}", target.to_uppercase().replace('-', "_"));
     let mut cargo = workspace.cargo(&["auditable", "rustc", "--release", "--locked", "--package", "mesh-tracer"]);
-    cargo.args(["--bin", "mesh-tracer", "--target", target]);
-    if architecture == Architecture::Arm64 && architecture != Architecture::HERE {
-        cargo.env(variable("LINKER"), "aarch64-linux-gnu-gcc");
-    }
+    architecture.select_target(cargo.args(["--bin", "mesh-tracer"]));
     // `cargo rustc` uses `linking_flag` only for the program itself, and not for its dependencies. So the static and
     // the dynamic program share the compiled dependencies.
     let linking_flag = match linking {

@@ -31,7 +31,7 @@ use plugin::Platform;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Flags of cargo for a debug build that runs only briefly. The profile `dev` takes minutes to optimize these crates.
-const UNOPTIMIZED: [&str; 2] =
+pub(crate) const UNOPTIMIZED: [&str; 2] =
     ["--config=profile.dev.package.tracer-engine.opt-level=0", "--config=profile.dev.package.tracer-istio.opt-level=0"];
 
 /// Where a release is published.

@@ -10,7 +10,7 @@ use serde_json::Value;
 pub(crate) use tracer_harness::tally::Tally;
 
 use crate::shell;
-use crate::workspace::{Profile, Workspace};
+use crate::workspace::Workspace;
 
 /// The programs that tests start. Cargo itself builds a program only for the tests of the same package.
 pub(crate) const PROGRAMS: [&str; 3] = ["mesh-tracer", "tracer-lab", "guest-init"];
@@ -25,9 +25,8 @@ pub(crate) struct TestOutcome {
 /// The programs that cargo has built, by the name of their target.
 pub(crate) struct BuiltTests(BTreeMap<String, PathBuf>);
 
-/// Builds the test program of this name, and `PROGRAMS`.
-pub(crate) fn build_tests(workspace: &Workspace, name: &str) -> Result<BuiltTests> {
-    let mut cargo = workspace.build_command(Profile::Dev, &PROGRAMS);
+/// Runs a command of `Workspace::build_command`, and also builds the test program of this name.
+pub(crate) fn build_tests(mut cargo: Command, name: &str) -> Result<BuiltTests> {
     cargo.args(["--test", name, "--message-format=json-render-diagnostics"]).stderr(Stdio::inherit());
     let programs = shell::read_output(&mut cargo)?;
     let programs = programs.lines().filter_map(|line| {

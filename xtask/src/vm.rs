@@ -4,8 +4,10 @@
 //! These virtual machines are called guests. Each guest boots a real Debian kernel on an emulated processor, and runs
 //! the test program that was built on this machine.
 
+mod arm64;
 mod guest;
 mod initramfs;
+mod machine;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,13 +16,17 @@ use std::{fs, thread};
 
 use anyhow::{Context, Result, ensure};
 
+use crate::image::Architecture;
+use crate::release::UNOPTIMIZED;
 use crate::setup::kernel::KernelPackage;
 use crate::setup::{self, KernelSeries, Part};
 use crate::shell;
-use crate::test_programs::{self, BuiltTests, Tally, TestOutcome};
-use crate::workspace::Workspace;
+use crate::test_programs::{self, Tally, TestOutcome};
+use crate::workspace::{Profile, Workspace};
+pub(crate) use arm64::test_arm64;
 use guest::Guest;
-use initramfs::{GuestProgram, Userland};
+use initramfs::{GuestProgram, Userland, guest_path};
+pub(crate) use machine::Machine;
 
 /// A kernel to boot.
 struct GuestKernel {
@@ -38,12 +44,12 @@ struct GuestKernel {
 const REFUSAL_TEST: [&str; 2] = ["--exact", "loading::a_kernel_below_5_12_is_refused_with_the_verifiers_reason"];
 
 /// Returns a kernel of each series, such as Linux 6.1. Installs the kernels that are missing.
-fn fetch_kernels(workspace: &Workspace, series: &[KernelSeries]) -> Result<Vec<GuestKernel>> {
+fn fetch_kernels(workspace: &Workspace, machine: Machine, series: &[KernelSeries]) -> Result<Vec<GuestKernel>> {
     let mut kernels = Vec::new();
     for series in series {
-        setup::ensure(workspace, &[Part::Kernel(*series)])?;
+        setup::ensure(workspace, &[Part::Kernel(*series, machine.architecture())])?;
         let kernel = series
-            .installed_kernel(workspace)
+            .installed_kernel(workspace, machine.architecture())
             .with_context(|| format!("cannot find a kernel of series {} after its installation", series.name()))?;
         let args = if *series == KernelSeries::V5_10 { REFUSAL_TEST.map(str::to_owned).to_vec() } else { Vec::new() };
         kernels.push(GuestKernel { label: series.name().to_owned(), kernel, args, boot_args: "" });
@@ -69,6 +75,7 @@ fn unpack_kernel(debs: &[PathBuf], folder: &Path) -> Result<GuestKernel> {
 
 /// The options of `cargo xtask vm`.
 pub(crate) struct VmRequest {
+    pub(crate) machine: Machine,
     pub(crate) kernels: Vec<KernelSeries>,
     /// Debian packages of one additional kernel.
     pub(crate) debs: Vec<PathBuf>,
@@ -88,7 +95,8 @@ struct KernelRun {
 /// A program to run in guests.
 struct GuestJob<'a> {
     name: &'a str,
-    program: &'a Path,
+    machine: Machine,
+    program: PathBuf,
     userland: Userland,
     /// Whether `program` is a test program, whose results are counted.
     is_test: bool,
@@ -96,12 +104,12 @@ struct GuestJob<'a> {
 }
 
 const KERNEL_TESTS: &str = "tracer-probes tests/kernel";
+const TEST_PROGRAM: &str = "kernel";
+const INIT: &str = "guest-init";
 
 /// Runs the tests or `mesh-tracer check` on the requested kernels. Returns whether everything succeeded.
 pub(crate) fn run_in_guests(workspace: &Workspace, request: &VmRequest) -> Result<bool> {
-    setup::ensure(workspace, &Part::VM)?;
-    let built = test_programs::build_tests(workspace, "kernel")?;
-    let mut kernels = fetch_kernels(workspace, &request.kernels)?;
+    let mut kernels = fetch_kernels(workspace, request.machine, &request.kernels)?;
     if !request.debs.is_empty() {
         kernels.push(unpack_kernel(&request.debs, &vm_folder(workspace)?)?);
     }
@@ -112,9 +120,9 @@ pub(crate) fn run_in_guests(workspace: &Workspace, request: &VmRequest) -> Resul
         }
     }
     let job = if request.check {
-        GuestJob::new(workspace, &built, "mesh-tracer check", built.program("mesh-tracer")?, false)?
+        GuestJob::new(workspace, request.machine, "mesh-tracer check", &["mesh-tracer"])?
     } else {
-        GuestJob::for_tests(workspace, &built)?
+        GuestJob::for_tests(workspace, request.machine)?
     };
     let mut tally = Tally::default();
     for run in job.run_on_kernels(&kernels) {
@@ -132,29 +140,36 @@ pub(crate) fn run_in_guests(workspace: &Workspace, request: &VmRequest) -> Resul
 
 /// Runs all kernel tests, also the ignored ones, on each supported kernel.
 pub(crate) fn run_kernel_tests(workspace: &Workspace) -> Result<Tally> {
-    setup::ensure(workspace, &Part::VM)?;
-    let built = test_programs::build_tests(workspace, "kernel")?;
-    let mut kernels = fetch_kernels(workspace, &KernelSeries::SUPPORTED)?;
+    let mut tally = run_tests(workspace, Machine::Amd64, &KernelSeries::SUPPORTED, &["--include-ignored"])?;
+    tally += test_lockdown(workspace, &KernelSeries::SUPPORTED)?;
+    Ok(tally)
+}
+
+/// Runs the DNS tests with many CPUs on Linux 6.1, where each CPU reserves entries of every LRU map.
+pub(crate) fn test_many_cpus(workspace: &Workspace) -> Result<Tally> {
+    run_tests(workspace, Machine::ManyCpus, &[KernelSeries::V6_1], &["--test-threads=1", "dns::"])
+}
+
+/// Runs the program of the kernel tests with these arguments.
+fn run_tests(workspace: &Workspace, machine: Machine, series: &[KernelSeries], args: &[&str]) -> Result<Tally> {
+    let mut kernels = fetch_kernels(workspace, machine, series)?;
     for kernel in &mut kernels {
-        kernel.args.push("--include-ignored".to_owned());
+        kernel.args.extend(args.iter().copied().map(str::to_owned));
     }
     let mut tally = Tally::default();
-    for run in GuestJob::for_tests(workspace, &built)?.run_on_kernels(&kernels) {
+    for run in GuestJob::for_tests(workspace, machine)?.run_on_kernels(&kernels) {
         run.report(&mut tally);
     }
-    tally += test_lockdown(workspace, &KernelSeries::SUPPORTED)?;
     Ok(tally)
 }
 
 /// Boots each kernel with a lockdown that forbids the probes. `mesh-tracer check` must name it as the cause.
 pub(crate) fn test_lockdown(workspace: &Workspace, series: &[KernelSeries]) -> Result<Tally> {
-    setup::ensure(workspace, &Part::VM)?;
-    let built = test_programs::build_tests(workspace, "kernel")?;
-    let mut kernels = fetch_kernels(workspace, series)?;
+    let mut kernels = fetch_kernels(workspace, Machine::Amd64, series)?;
     for kernel in &mut kernels {
         (kernel.args, kernel.boot_args) = (vec!["check".to_owned()], "lockdown=confidentiality");
     }
-    let job = GuestJob::new(workspace, &built, "mesh-tracer check", built.program("mesh-tracer")?, false)?;
+    let job = GuestJob::new(workspace, Machine::Amd64, "mesh-tracer check", &["mesh-tracer"])?;
     let mut tally = Tally::default();
     for KernelRun { release, outcome, seconds: _ } in job.run_on_kernels(&kernels) {
         tally.run_item(&format!("Linux {release} with lockdown"), || {
@@ -169,14 +184,31 @@ pub(crate) fn test_lockdown(workspace: &Workspace, series: &[KernelSeries]) -> R
 }
 
 impl<'a> GuestJob<'a> {
-    fn for_tests(workspace: &Workspace, built: &'a BuiltTests) -> Result<Self> {
-        Self::new(workspace, built, KERNEL_TESTS, built.program("kernel")?, true)
+    fn for_tests(workspace: &Workspace, machine: Machine) -> Result<Self> {
+        Self::new(workspace, machine, KERNEL_TESTS, &[TEST_PROGRAM])
     }
 
-    fn new(workspace: &Workspace, built: &BuiltTests, name: &'a str, program: &'a Path, is_test: bool) -> Result<Self> {
-        let folder = vm_folder(workspace)?;
-        let userland = Userland::gather(built.program("guest-init")?, &[program], &folder)?;
-        Ok(Self { name, program, userland, is_test, folder })
+    /// Builds these programs of the workspace, and collects the guest's files. The guest runs the first program.
+    fn new(workspace: &Workspace, machine: Machine, name: &'a str, programs: &[&str]) -> Result<Self> {
+        setup::ensure(workspace, &Part::VM)?;
+        let binaries: Vec<_> = programs.iter().copied().filter(|name| *name != TEST_PROGRAM).chain([INIT]).collect();
+        let mut cargo = workspace.build_command(Profile::Dev, &binaries);
+        if machine == Machine::Arm64 {
+            setup::ensure(workspace, &[Part::Cross, Part::Arm64Guest])?;
+            Architecture::Arm64.select_target(cargo.args(UNOPTIMIZED));
+        }
+        let built = test_programs::build_tests(cargo, TEST_PROGRAM)?;
+        let (init, folder) = (built.program(INIT)?, vm_folder(workspace)?);
+        let paths = programs.iter().map(|name| built.program(name)).collect::<Result<Vec<_>>>()?;
+        let mut userland = match machine.architecture() {
+            Architecture::Amd64 => Userland::copy_from_host(&[&paths[..], &[init]].concat())?,
+            Architecture::Arm64 => Userland::copy_from_arm64_root(&setup::arm64::root_folder(workspace))?,
+        };
+        userland.add_program(init, "/init", &folder)?;
+        for path in &paths {
+            userland.add_program(path, &guest_path(path), &folder)?;
+        }
+        Ok(Self { name, machine, program: paths[0].to_owned(), userland, is_test: programs[0] == TEST_PROGRAM, folder })
     }
 
     /// Runs the program on each kernel. The guests run in parallel, with at most one guest for each processor of this
@@ -205,10 +237,17 @@ impl<'a> GuestJob<'a> {
         let boot = || {
             let folder = self.folder.join(&kernel.release);
             fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
-            let program = GuestProgram { name: self.name, path: self.program, args };
+            let program = GuestProgram { name: self.name, path: &self.program, args };
             let programs = [program];
             let initramfs = self.userland.archive(kernel, &programs)?;
-            let guest = Guest { label, image: &kernel.image(), boot_args, folder: &folder, are_tests: self.is_test };
+            let guest = Guest {
+                label,
+                machine: self.machine,
+                image: &kernel.image(),
+                boot_args,
+                folder: &folder,
+                are_tests: self.is_test,
+            };
             guest.run(&initramfs, programs.len())
         };
         KernelRun { release: kernel.release.clone(), outcome: boot(), seconds: elapsed() }

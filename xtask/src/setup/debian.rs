@@ -7,6 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use super::remove_leftover;
+use crate::image::Architecture;
 use crate::shell;
 use crate::workspace::Workspace;
 
@@ -104,6 +105,13 @@ fn is_debian(os_release: &str) -> bool {
     ids.flat_map(|ids| ids.trim_matches('"').split(' ')).any(|id| id == "debian")
 }
 
+/// Returns the name of this machine's Debian release, such as `bookworm`.
+pub(super) fn machine_suite() -> Result<String> {
+    let os_release = fs::read_to_string("/etc/os-release").context("cannot read /etc/os-release")?;
+    let name = os_release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
+    name.map(str::to_owned).context("cannot find VERSION_CODENAME in /etc/os-release; use Debian")
+}
+
 fn find_missing(programs: &[DebianProgram]) -> Vec<&DebianProgram> {
     programs.iter().filter(|program| !shell::is_on_path(program.name)).collect()
 }
@@ -120,12 +128,23 @@ fn packages_of(programs: &[&DebianProgram]) -> Vec<&'static str> {
 /// mirror as the machine's own apt.
 pub(super) struct PrivateApt {
     folder: PathBuf,
+    architecture: Architecture,
 }
 
 impl PrivateApt {
     /// Prepares apt for these Debian suites, such as `trixie`. apt keeps its state in `.setup/build/apt-PURPOSE`. After
     /// an interruption, the next call for the same purpose reuses the package lists in this folder.
     pub(super) fn new(workspace: &Workspace, purpose: &str, suites: &[&str]) -> Result<Self> {
+        Self::for_architecture(workspace, purpose, suites, Architecture::HERE)
+    }
+
+    /// Prepares apt like `new`, for the packages of any architecture.
+    pub(super) fn for_architecture(
+        workspace: &Workspace,
+        purpose: &str,
+        suites: &[&str],
+        architecture: Architecture,
+    ) -> Result<Self> {
         if !shell::is_on_path("apt-get") {
             bail!("cannot find apt-get, which downloads packages for {purpose}; use Debian or a derivative");
         }
@@ -135,7 +154,7 @@ impl PrivateApt {
         }
         fs::write(folder.join("sources.list"), sources_list(&machine_sources()?, suites)?)
             .context("cannot write a sources.list")?;
-        let apt = Self { folder };
+        let apt = Self { folder, architecture };
         // Ignore errors: the mirror may lack one suite and have the others.
         let _ = shell::run(apt.command("apt-get").args(["update", "--quiet"]));
         Ok(apt)
@@ -210,6 +229,9 @@ impl PrivateApt {
             "Acquire::IndexTargets::deb::DEP-11::DefaultEnabled=false",
         ] {
             command.args(["-o", option]);
+        }
+        for key in ["APT::Architecture", "APT::Architectures"] {
+            command.arg("-o").arg(format!("{key}={}", self.architecture.oci_name()));
         }
         command.current_dir(&self.folder);
         command

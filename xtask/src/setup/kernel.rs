@@ -1,4 +1,5 @@
-//! Debian's kernels for the virtual machines: the small `cloud` flavour, unpacked to `.setup/kernels/RELEASE`.
+//! Debian's kernels for the virtual machines: the small `cloud` flavour, unpacked to `.setup/kernels/RELEASE`, or
+//! to `.setup/arm64/kernels/RELEASE`.
 //!
 //! Each kernel is downloaded only once, so that the tests of a checkout always use the same kernels. To get the newest
 //! kernel of a series, delete the folder of the installed one.
@@ -10,6 +11,7 @@ use anyhow::{Context, Result, bail};
 
 use super::debian::PrivateApt;
 use super::{move_into_place, remove_leftover};
+use crate::image::Architecture;
 use crate::workspace::Workspace;
 
 /// A series of Linux kernels that the tests use.
@@ -23,8 +25,6 @@ pub(crate) enum KernelSeries {
     /// The newest series in Debian.
     V7,
 }
-
-const FLAVOUR: &str = "-cloud-amd64";
 
 impl KernelSeries {
     /// The supported series, from the oldest to the newest.
@@ -44,8 +44,8 @@ impl KernelSeries {
     }
 
     /// Returns the installed kernel of this series, or the newest if there are several.
-    pub(crate) fn installed_kernel(self, workspace: &Workspace) -> Option<KernelPackage> {
-        let installed = KernelPackage::list_in(&kernels_folder(workspace)).into_iter();
+    pub(crate) fn installed_kernel(self, workspace: &Workspace, architecture: Architecture) -> Option<KernelPackage> {
+        let installed = KernelPackage::list_in(&kernels_folder(workspace, architecture)).into_iter();
         installed
             .filter(|installed| self.has(&installed.release))
             .max_by_key(|installed| KernelPackage::version_numbers(&installed.release))
@@ -72,22 +72,22 @@ impl KernelSeries {
     }
 }
 
-pub(super) fn missing(workspace: &Workspace, series: KernelSeries) -> Option<String> {
-    let name = series.name();
+pub(super) fn missing(workspace: &Workspace, series: KernelSeries, architecture: Architecture) -> Option<String> {
+    let name = format!("{} for {}", series.name(), architecture.oci_name());
     series
-        .installed_kernel(workspace)
+        .installed_kernel(workspace, architecture)
         .is_none()
-        .then(|| format!("Linux {name}, for a virtual machine: Debian's cloud kernel, 20 to 40 MB"))
+        .then(|| format!("Linux {name}, in a virtual machine: Debian's cloud kernel, 20 to 40 MB"))
 }
 
-pub(super) fn install(workspace: &Workspace, series: KernelSeries) -> Result<()> {
+pub(super) fn install(workspace: &Workspace, series: KernelSeries, architecture: Architecture) -> Result<()> {
     if std::env::consts::ARCH != "x86_64" {
         bail!("virtual machines need an x86_64 machine");
     }
     let suites = series.suites();
-    let apt = PrivateApt::new(workspace, &format!("kernel-{}", series.name()), suites)?;
+    let apt = PrivateApt::for_architecture(workspace, &format!("kernel-{}", series.name()), suites, architecture)?;
     let names = apt.package_names("linux-")?;
-    let release = newest_release(&names, series)
+    let release = newest_release(&names, series, architecture)
         .with_context(|| format!("no Linux {} in Debian's {}", series.name(), suites.join(", ")))?;
     eprintln!("setup: the newest {} of Debian's {} is {release}", series.name(), suites.join(", "));
     let packages = packages_of(&names, release);
@@ -95,18 +95,22 @@ pub(super) fn install(workspace: &Workspace, series: KernelSeries) -> Result<()>
     let kernel_folder = unpacked.with_extension("arranged");
     remove_leftover(&kernel_folder)?;
     KernelPackage::collect(&unpacked, &kernel_folder)?;
-    move_into_place(&kernel_folder, &kernels_folder(workspace).join(release))?;
+    move_into_place(&kernel_folder, &kernels_folder(workspace, architecture).join(release))?;
     apt.remove()
 }
 
-fn kernels_folder(workspace: &Workspace) -> PathBuf {
-    workspace.tools().join("kernels")
+fn kernels_folder(workspace: &Workspace, architecture: Architecture) -> PathBuf {
+    workspace.tools().join(match architecture {
+        Architecture::Amd64 => "kernels",
+        Architecture::Arm64 => "arm64/kernels",
+    })
 }
 
 /// Returns the newest kernel release of a series, such as `6.1.0-50-cloud-amd64`. `names` contains package names.
-fn newest_release(names: &[String], series: KernelSeries) -> Option<&str> {
+fn newest_release(names: &[String], series: KernelSeries, architecture: Architecture) -> Option<&str> {
     let releases = names.iter().filter_map(|name| name.strip_prefix("linux-image-"));
-    let ours = releases.filter(|release| release.ends_with(FLAVOUR) && series.has(release));
+    let flavour = format!("-cloud-{}", architecture.oci_name());
+    let ours = releases.filter(|release| release.ends_with(&flavour) && series.has(release));
     ours.max_by_key(|release| KernelPackage::version_numbers(release))
 }
 
@@ -169,8 +173,11 @@ impl KernelPackage {
     /// Returns all numbers in a release, so that releases can be compared. For example, `6.12.90+deb12.1` gives
     /// `[6, 12, 90, 12, 1]`, which sorts after the `[6, 12, 90, 12]` of `6.12.90+deb12`.
     pub(crate) fn version_numbers(release: &str) -> Vec<u32> {
-        let digit_groups =
-            release.trim_end_matches("amd64").split(|c: char| !c.is_ascii_digit()).filter(|group| !group.is_empty());
+        let digit_groups = release
+            .trim_end_matches("amd64")
+            .trim_end_matches("arm64")
+            .split(|c: char| !c.is_ascii_digit())
+            .filter(|group| !group.is_empty());
         digit_groups.map_while(|group| group.parse().ok()).collect()
     }
 }
@@ -184,6 +191,7 @@ mod tests {
             "linux-image-6.1.0-47-cloud-amd64",
             "linux-image-6.1.0-50-cloud-amd64",
             "linux-image-6.1.0-51-amd64",
+            "linux-image-6.1.0-51-cloud-arm64",
             "linux-image-6.1.0-52-cloud-amd64-unsigned",
             "linux-image-6.12.9+deb13-cloud-amd64",
             "linux-image-7.2.13+deb14-cloud-amd64",
@@ -198,10 +206,11 @@ mod tests {
     #[test]
     fn takes_the_newest_kernel_of_a_series() {
         let names = names();
-        assert_eq!(newest_release(&names, KernelSeries::V6_1), Some("6.1.0-50-cloud-amd64"));
-        assert_eq!(newest_release(&names, KernelSeries::V6_12), Some("6.12.9+deb13-cloud-amd64"));
-        assert_eq!(newest_release(&names, KernelSeries::V7), Some("7.3.4+deb13-cloud-amd64"));
-        assert_eq!(newest_release(&names, KernelSeries::V5_10), None);
+        assert_eq!(newest_release(&names, KernelSeries::V6_1, Architecture::Amd64), Some("6.1.0-50-cloud-amd64"));
+        assert_eq!(newest_release(&names, KernelSeries::V6_12, Architecture::Amd64), Some("6.12.9+deb13-cloud-amd64"));
+        assert_eq!(newest_release(&names, KernelSeries::V7, Architecture::Amd64), Some("7.3.4+deb13-cloud-amd64"));
+        assert_eq!(newest_release(&names, KernelSeries::V5_10, Architecture::Amd64), None);
+        assert_eq!(newest_release(&names, KernelSeries::V6_1, Architecture::Arm64), Some("6.1.0-51-cloud-arm64"));
     }
 
     #[test]

@@ -4,8 +4,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 
 use super::part::TestPart::{
-    self, Ambient, Apps, Browser, Clients, Cluster, Custom, Day, Edits, Failures, Fuzz, Generated, Image, Install,
-    Istio, Late, Release, Slow, Store, Vm,
+    self, Ambient, Apps, Arm64, Browser, Clients, Cluster, Cpus, Custom, Day, Edits, Failures, Fuzz, Generated, Image,
+    Install, Istio, Late, Release, Slow, Store, Vm,
 };
 
 /// Paths that only some parts read, besides `TestPart::DEFAULT`. The first row that matches counts. A file without a row
@@ -20,7 +20,7 @@ const READERS: [(&[&str], &[TestPart]); 11] = [
     (&["testing/edits", "testing/data/platform"], &[Edits]),
     (&["testing/istio"], &[Istio, Custom, Failures, Late, Day, Apps, Generated, Edits, Ambient]),
     (&["testing/tests", "testing/load"], &[Image, Slow, Store, Cluster]),
-    (&["crates/tracer-probes/tests"], &[Slow, Vm]),
+    (&["crates/tracer-probes/tests"], &[Slow, Vm, Cpus, Arm64]),
     (
         &[
             "crates/tracer-analyze/tests",

@@ -47,6 +47,10 @@ pub(crate) enum TestPart {
     Probes,
     /// The kernel tests on every supported kernel, in virtual machines
     Vm,
+    /// The DNS tests on Linux 6.1 with 32 CPUs, in a virtual machine
+    Cpus,
+    /// The demo with the program of the arm64 image, and the kernel tests, in a virtual machine for arm64
+    Arm64,
     /// The page in a real Chromium
     Browser,
     /// The export to a real collector and log store
@@ -132,6 +136,8 @@ impl TestPart {
             Self::Demo => Ok(run_demos(workspace)),
             Self::Probes => as_one_test(check::probes::check_rebuild),
             Self::Vm => vm::run_kernel_tests(workspace),
+            Self::Cpus => vm::test_many_cpus(workspace),
+            Self::Arm64 => vm::test_arm64(workspace),
             Self::Browser => self.run_ignored_tests(workspace, &[Part::Chromium]),
             Self::Store => self.run_ignored_tests(workspace, &[Part::Store]),
             Self::Cluster => {

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 
+use super::Machine;
 use crate::processes::{ChildProcess, command_with_death_signal};
 use crate::test_programs::{self, Tally, TestOutcome};
 
@@ -36,6 +37,7 @@ pub(super) const REPORT_FILE: &str = "report.log";
 pub(super) struct Guest<'a> {
     /// The prefix of the guest's output lines.
     pub(super) label: &'a str,
+    pub(super) machine: Machine,
     pub(super) image: &'a Path,
     /// Arguments of the kernel, after `KERNEL_ARGUMENTS`.
     pub(super) boot_args: &'a str,
@@ -85,16 +87,12 @@ impl Guest<'_> {
     }
 
     fn qemu(&self, archive: &Path) -> Command {
-        let mut qemu = Command::new("qemu-system-x86_64");
-        // The processor is emulated, because xtask itself often runs in a virtual machine without hardware
-        // virtualisation. The model `qemu64` is the fastest to emulate. On newer models, the kernel copies memory with
-        // `rep movsb`, which QEMU emulates byte by byte.
-        qemu.args(["-accel", "tcg", "-cpu", "qemu64", "-smp", "1", "-m", "768"]);
+        let mut qemu = self.machine.qemu();
         qemu.args(["-nodefaults", "-no-user-config", "-display", "none", "-no-reboot"]);
         qemu.arg("-kernel").arg(self.image).arg("-initrd").arg(archive);
         qemu.arg("-append").arg(format!("{KERNEL_ARGUMENTS} {}", self.boot_args));
-        // The first serial port is for the kernel, the second for the report.
-        qemu.arg("-serial").arg(format!("file:{}", self.console().display())).args(["-serial", "stdio"]);
+        qemu.arg("-chardev").arg(format!("file,id=console,path={}", self.console().display()));
+        qemu.args(["-chardev", "stdio,id=report"]);
         qemu
     }
 
@@ -137,8 +135,17 @@ impl Guest<'_> {
 }
 
 /// The beginnings of kernel messages that report a failure. On the console, a timestamp may precede them.
-const FAILURE_PREFIXES: [&str; 7] =
-    ["Kernel panic", "Oops", "BUG: ", "kernel BUG at", "WARNING: ", "general protection fault", "Out of memory"];
+const FAILURE_PREFIXES: [&str; 9] = [
+    "Kernel panic",
+    "Oops",
+    "BUG: ",
+    "kernel BUG at",
+    "WARNING: ",
+    "general protection fault",
+    "Out of memory",
+    "Unable to handle kernel",
+    "Internal error: ",
+];
 
 /// The number of console lines that are shown for a kernel failure: its message, the registers and the call trace.
 const SHOWN_FAILURE_LINES: usize = 30;
@@ -278,7 +285,14 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("xtask-guest-{}-{test}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
         fs::write(folder.join("console.log"), console).unwrap();
-        let guest = Guest { label: "x", image: Path::new("/"), boot_args: "", folder: &folder, are_tests: true };
+        let guest = Guest {
+            label: "x",
+            machine: Machine::Amd64,
+            image: Path::new("/"),
+            boot_args: "",
+            folder: &folder,
+            are_tests: true,
+        };
         let mut script = Command::new("sh");
         script.args(["-c", report]);
         let outcome = guest.run_machine(Duration::from_secs(1), &script, 1);

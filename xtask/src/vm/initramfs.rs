@@ -18,6 +18,9 @@ use crate::shell;
 /// The system programs that the kernel tests call.
 const SYSTEM_PROGRAMS: [&str; 8] = ["sh", "bash", "timeout", "mount", "umount", "ip", "iptables", "ip6tables"];
 
+/// The folder of this project's programs in a guest.
+pub(super) const PROGRAM_FOLDER: &str = "/programs";
+
 /// A program that a guest runs.
 pub(super) struct GuestProgram<'a> {
     /// The program's name in messages.
@@ -27,47 +30,66 @@ pub(super) struct GuestProgram<'a> {
 }
 
 /// The files of a guest that are the same for every kernel.
-///
-/// The programs and their shared libraries are copied from this machine. So the guests run exactly the same test
-/// program as this machine.
 pub(super) struct Userland {
-    init: Vec<u8>,
-    /// Absolute paths and contents.
-    files: Vec<(String, Vec<u8>)>,
+    files: CpioArchive,
+    /// The `strip` for the guest's architecture.
+    strip: &'static str,
 }
 
 impl Userland {
-    /// Collects the files. `work_folder` is for temporary files.
-    pub(super) fn gather(init: &Path, programs: &[&Path], work_folder: &Path) -> Result<Self> {
-        let mut files = Vec::new();
-        let mut programs_with_libraries = vec![init.to_path_buf()];
+    /// Copies the system programs from this machine, with their shared libraries and those of `programs`. So the guests
+    /// run exactly the same test program as this machine.
+    pub(super) fn copy_from_host(programs: &[&Path]) -> Result<Self> {
+        let mut files = CpioArchive::default();
+        let mut programs_with_libraries: Vec<_> = programs.iter().map(PathBuf::from).collect();
         for name in SYSTEM_PROGRAMS {
             let path = shell::find_program(name).with_context(|| format!("{name} is not in the PATH"))?;
-            files.push((format!("/bin/{name}"), read_file(&path)?));
+            files.add_file(&format!("/bin/{name}"), &read_file(&path)?);
             programs_with_libraries.push(path);
         }
         // iptables loads an extension library for each match (`-m owner`) and each target (`-j REDIRECT`) in a rule.
         let extensions = iptables_extensions(&programs_with_libraries)?;
         programs_with_libraries.extend(extensions.iter().cloned());
-        for program in programs {
-            files.push((guest_path(program), strip_program(program, work_folder)?));
-            programs_with_libraries.push(program.to_path_buf());
-        }
         for library in shared_libraries(&programs_with_libraries)?.into_iter().chain(extensions) {
-            files.push((library.display().to_string(), read_file(&library)?));
+            files.add_file(&library.to_string_lossy(), &read_file(&library)?);
         }
-        Ok(Self { init: strip_program(init, work_folder)?, files })
+        Ok(Self { files, strip: "strip" })
+    }
+
+    /// Takes the system programs from a folder with unpacked packages for arm64.
+    pub(super) fn copy_from_arm64_root(root: &Path) -> Result<Self> {
+        let mut userland = Self { files: CpioArchive::default(), strip: "aarch64-linux-gnu-strip" };
+        userland.add_tree(root, Path::new("/"))?;
+        Ok(userland)
+    }
+
+    /// Adds a program without its debug information, which would fill the guest's memory.
+    pub(super) fn add_program(&mut self, program: &Path, to: &str, work_folder: &Path) -> Result<()> {
+        let stripped = work_folder.join("stripped");
+        shell::read_output(Command::new(self.strip).arg("--strip-debug").arg("-o").arg(&stripped).arg(program))?;
+        self.add_tree(&stripped, Path::new(to))
+    }
+
+    /// Adds a file, a symbolic link, or all of these in a folder.
+    pub(super) fn add_tree(&mut self, from: &Path, to: &Path) -> Result<()> {
+        if let Ok(target) = fs::read_link(from) {
+            self.files.add_link(&to.to_string_lossy(), &target.to_string_lossy());
+        } else if from.is_dir() {
+            for entry in fs::read_dir(from).with_context(|| format!("cannot read {}", from.display()))? {
+                let name = entry?.file_name();
+                self.add_tree(&from.join(&name), &to.join(&name))?;
+            }
+        } else {
+            self.files.add_file(&to.to_string_lossy(), &read_file(from)?);
+        }
+        Ok(())
     }
 
     /// Returns the archive for one kernel.
     pub(super) fn archive(&self, kernel: &KernelPackage, programs: &[GuestProgram<'_>]) -> Result<Vec<u8>> {
-        let mut archive = CpioArchive::default();
+        let mut archive = self.files.clone();
         // The kernel opens this device as stdin, stdout and stderr of init, before init can mount anything.
         archive.add_character_device("/dev/console", (5, 1));
-        archive.add_file("/init", &self.init);
-        for (path, content) in &self.files {
-            archive.add_file(path, content);
-        }
         let mut modules = Vec::new();
         for module in required_modules(&kernel.modules())? {
             let path = format!("/modules/{}.ko", module.name);
@@ -87,19 +109,12 @@ impl Userland {
     }
 }
 
-fn guest_path(program: &Path) -> String {
-    format!("/programs/{}", program.file_name().unwrap_or_default().display())
+pub(super) fn guest_path(program: &Path) -> String {
+    format!("{PROGRAM_FOLDER}/{}", program.file_name().unwrap_or_default().display())
 }
 
 fn read_file(path: &Path) -> Result<Vec<u8>> {
     fs::read(path).with_context(|| format!("cannot read {}", path.display()))
-}
-
-/// Returns the program without its debug information, which would fill the guest's memory.
-fn strip_program(program: &Path, work_folder: &Path) -> Result<Vec<u8>> {
-    let to = work_folder.join("stripped");
-    shell::read_output(Command::new("strip").arg("--strip-debug").arg("-o").arg(&to).arg(program))?;
-    read_file(&to)
 }
 
 /// Returns the shared libraries of programs, with the paths at which the dynamic linker finds them.
@@ -245,7 +260,7 @@ fn dependencies_of(module: &[u8]) -> Vec<String> {
 }
 
 /// A cpio archive. It is not compressed, because decompressing it would be slow on the guest's emulated processor.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct CpioArchive {
     bytes: Vec<u8>,
     folders: BTreeSet<String>,
@@ -254,6 +269,7 @@ struct CpioArchive {
 
 const FOLDER_MODE: u32 = 0o04_0755;
 const PROGRAM_MODE: u32 = 0o10_0755;
+const LINK_MODE: u32 = 0o12_0777;
 const DEVICE_MODE: u32 = 0o02_0600;
 
 impl CpioArchive {
@@ -261,6 +277,11 @@ impl CpioArchive {
     fn add_file(&mut self, path: &str, content: &[u8]) {
         self.add_folders_of(path);
         self.add_entry(path, PROGRAM_MODE, (0, 0), content);
+    }
+
+    fn add_link(&mut self, path: &str, target: &str) {
+        self.add_folders_of(path);
+        self.add_entry(path, LINK_MODE, (0, 0), target.as_bytes());
     }
 
     fn add_character_device(&mut self, path: &str, number: (u32, u32)) {

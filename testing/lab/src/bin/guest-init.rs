@@ -18,7 +18,7 @@ use serde::Deserialize;
 const SERIAL_PORT: &str = "/dev/ttyS1";
 
 /// The PATH of the programs.
-const PROGRAM_FOLDER: &str = "/bin";
+const SEARCH_PATH: &str = "/bin:/sbin:/usr/bin:/usr/sbin";
 
 fn main() {
     if let Err(error) = mount_all().and_then(|()| run_and_report()) {
@@ -48,7 +48,7 @@ fn run_plan(port: &mut File) -> Result<()> {
     for module in &modules {
         load_module(module)?;
     }
-    enable_loopback(PROGRAM_FOLDER)?;
+    enable_loopback(SEARCH_PATH)?;
     writeln!(port, "guest: up {}", kernel_release())?;
     for program in programs {
         run_program(port, &program)?;
@@ -61,7 +61,7 @@ fn run_program(port: &mut File, GuestProgram { name, argv }: &GuestProgram) -> R
     writeln!(port, "guest: begin {name}")?;
     let mut command = Command::new(path);
     // The programs start in /tmp, so that tests can write files into their current folder.
-    command.args(args).current_dir("/tmp").env_clear().env("PATH", PROGRAM_FOLDER);
+    command.args(args).current_dir("/tmp").env_clear().env("PATH", SEARCH_PATH);
     command.stdin(Stdio::null()).stdout(port.try_clone()?).stderr(port.try_clone()?);
     let status = command.status().with_context(|| format!("cannot start {path}"))?;
     writeln!(port, "guest: end {name}: {status}")?;
@@ -70,11 +70,12 @@ fn run_program(port: &mut File, GuestProgram { name, argv }: &GuestProgram) -> R
 
 /// The file systems to mount, as pairs of type and mount point. These file systems have no device, so `mount_all`
 /// passes the type in place of a device name.
-const MOUNTS: [(&str, &str); 7] = [
+const MOUNTS: [(&str, &str); 8] = [
     ("proc", "/proc"),
     ("sysfs", "/sys"),
     ("devtmpfs", "/dev"),
     ("tmpfs", "/tmp"),
+    ("tmpfs", "/run"),
     ("cgroup2", "/sys/fs/cgroup"),
     ("bpf", "/sys/fs/bpf"),
     ("tracefs", "/sys/kernel/tracing"),
