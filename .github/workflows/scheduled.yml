@@ -29,6 +29,7 @@ jobs:
         - cluster
         - istio
         - custom
+        - cilium
         - failures
         - late
         - day

@@ -61,6 +61,9 @@ enum Task {
         /// Read the objects from a real API server, and change them while mesh-tracer runs
         #[arg(long)]
         kube: bool,
+        /// Use the programs in this folder, and install and build nothing. A virtual machine runs the demo this way
+        #[arg(long, hide = true, conflicts_with = "kube")]
+        programs: Option<PathBuf>,
     },
     /// Manage the meshes of the demo and the tests
     Lab {
@@ -114,6 +117,9 @@ enum Task {
         /// refuses to start
         #[arg(long, default_value = "all", value_parser = kernel_parser())]
         kernel: KernelSelection,
+        /// Emulate this hardware
+        #[arg(long, value_enum, default_value_t = vm::Machine::Amd64, conflicts_with = "lockdown")]
+        machine: vm::Machine,
         /// Use a kernel from these Debian packages. Image and modules may be separate packages
         #[arg(long, value_name = "FILE", num_args = 1.., conflicts_with = "kernel")]
         deb: Vec<PathBuf>,
@@ -218,7 +224,10 @@ fn main() -> ExitCode {
         Task::Setup { day: true } => setup::ensure(&workspace, &[Part::Day]).map(|()| true),
         Task::Setup { day: false } => setup::ensure(&workspace, &Part::ALL).map(|()| true),
         Task::Build => build_mesh_tracer(&workspace).map(|()| true),
-        Task::Demo { keep, kube } => demo::run_demo(&workspace, keep, kube),
+        Task::Demo { keep, kube, programs: None } => demo::run_demo(&workspace, keep, kube),
+        Task::Demo { keep, kube, programs: Some(programs) } => {
+            demo::run_with_programs(&workspace, &programs, &programs, keep, kube)
+        }
         Task::Lab { task: LabTask::Clean } => clean_lab(&workspace).map(|()| true),
         Task::Image { arch } => image::build_image(&workspace, arch).map(|_| true),
         Task::Push(args) => push::push_image(&workspace, args).map(|()| true),
@@ -283,9 +292,9 @@ fn main() -> ExitCode {
         Task::Vm { kernel: KernelSelection(kernels), lockdown: true, .. } => {
             vm::test_lockdown(&workspace, &kernels).map(Tally::is_success)
         }
-        Task::Vm { kernel: KernelSelection(kernels), deb: debs, check, args, lockdown: false } => {
+        Task::Vm { kernel: KernelSelection(kernels), machine, deb: debs, check, args, lockdown: false } => {
             let kernels = if debs.is_empty() { kernels } else { Vec::new() };
-            vm::run_in_guests(&workspace, &vm::VmRequest { kernels, debs, check, args })
+            vm::run_in_guests(&workspace, &vm::VmRequest { machine, kernels, debs, check, args })
         }
         Task::Check => setup::ensure(&workspace, &Part::CHECK).map(|()| check::all(&workspace).is_success()),
         Task::Test(args) => test::run_tests(&workspace, &args),

@@ -6,6 +6,7 @@
 
 pub(crate) mod apps;
 pub(crate) mod cilium;
+pub(crate) mod arm64;
 pub(crate) mod client_targets;
 pub(crate) mod istio;
 pub(crate) mod kernel;
@@ -28,6 +29,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
+use crate::image::Architecture;
 use crate::shell;
 use crate::workspace::Workspace;
 pub(crate) use kernel::KernelSeries;
@@ -91,7 +93,9 @@ pub(crate) enum Part {
     /// Other tracers, for comparisons in benchmarks.
     BenchPrograms,
     Qemu,
-    Kernel(KernelSeries),
+    Kernel(KernelSeries, Architecture),
+    /// QEMU for arm64, and the programs of its guests. Like `Cross`, this part is not in `ALL`.
+    Arm64Guest,
 }
 
 impl Part {
@@ -116,9 +120,9 @@ impl Part {
         Part::Chromium,
         Part::BenchPrograms,
         Part::Qemu,
-        Part::Kernel(KernelSeries::V6_1),
-        Part::Kernel(KernelSeries::V6_12),
-        Part::Kernel(KernelSeries::V7),
+        Part::Kernel(KernelSeries::V6_1, Architecture::Amd64),
+        Part::Kernel(KernelSeries::V6_12, Architecture::Amd64),
+        Part::Kernel(KernelSeries::V7, Architecture::Amd64),
     ];
     pub(crate) const FUZZ: [Part; 1] = [Part::CargoFuzz];
     /// The parts that compile the probes. Other builds use the compiled probes that the repository contains.
@@ -171,7 +175,8 @@ impl Part {
             Part::Chromium => debian::missing_programs(&debian::BROWSER_PROGRAMS),
             Part::BenchPrograms => debian::missing_programs(&debian::BENCH_PROGRAMS),
             Part::Qemu => debian::missing_programs(&debian::VM_PROGRAMS),
-            Part::Kernel(series) => kernel::missing(workspace, series),
+            Part::Kernel(series, architecture) => kernel::missing(workspace, series, architecture),
+            Part::Arm64Guest => arm64::missing(workspace),
         }
     }
 
@@ -207,7 +212,8 @@ impl Part {
             Part::Chromium => debian::install_programs(&debian::BROWSER_PROGRAMS),
             Part::BenchPrograms => debian::install_programs(&debian::BENCH_PROGRAMS),
             Part::Qemu => debian::install_programs(&debian::VM_PROGRAMS),
-            Part::Kernel(series) => kernel::install(workspace, series),
+            Part::Kernel(series, architecture) => kernel::install(workspace, series, architecture),
+            Part::Arm64Guest => arm64::install(workspace),
         }
     }
 }

@@ -191,7 +191,7 @@ fn guess_service(index: &Index, Call { to, sends, .. }: &Call) -> Option<(String
         _ => None,
     };
     index.services_with_endpoint(to.ip).find_map(|(service, port, target)| {
-        let ip = service.addresses.iter().map(|range| range.addr()).find(|ip| ip.is_ipv4() == to.ip.is_ipv4())?;
+        let ip = service.addresses.iter().map(ipnet::IpNet::addr).find(|ip| ip.is_ipv4() == to.ip.is_ipv4())?;
         let is_named =
             |name: &str| name.split(['.', ':']).next() == Some(&service.key.name) || name.contains(&ip.to_string());
         let fits = target == to.port && !port.is_datagram() && name.is_none_or(is_named);

@@ -4,8 +4,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 
 use super::part::TestPart::{
-    self, Ambient, Apps, Arm64, Browser, Clients, Cluster, Cpus, Custom, Day, Edits, Failures, Fuzz, Generated, Image,
-    Install, Istio, Late, Release, Slow, Store, Vm,
+    self, Ambient, Apps, Arm64, Browser, Cilium, Clients, Cluster, Cpus, Custom, Day, Edits, Failures, Fuzz, Generated,
+    Image, Install, Istio, Late, Release, Slow, Store, Vm,
 };
 
 /// Paths that only some parts read, besides `TestPart::DEFAULT`. The first row that matches counts. A file without a row
@@ -16,9 +16,9 @@ const READERS: [(&[&str], &[TestPart]); 11] = [
     (&["testing/apps"], &[Apps]),
     (&["testing/day"], &[Day]),
     (&["testing/fuzz"], &[Fuzz]),
-    (&["testing/generator"], &[Generated, Edits, Ambient]),
+    (&["testing/generator"], &[Cilium, Generated, Edits, Ambient]),
     (&["testing/edits", "testing/data/platform"], &[Edits]),
-    (&["testing/istio"], &[Istio, Custom, Failures, Late, Day, Apps, Generated, Edits, Ambient]),
+    (&["testing/istio"], &[Istio, Custom, Cilium, Failures, Late, Day, Apps, Generated, Edits, Ambient]),
     (&["testing/tests", "testing/load"], &[Image, Slow, Store, Cluster]),
     (&["crates/tracer-probes/tests"], &[Slow, Vm, Cpus, Arm64]),
     (

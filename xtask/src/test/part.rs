@@ -61,6 +61,8 @@ pub(crate) enum TestPart {
     Istio,
     /// The same on two nodes without pod CIDRs, with Istio's default profile as a named revision in another namespace
     Custom,
+    /// The verdicts, restarts and generated policies with a real Cilium, with and without kube-proxy
+    Cilium,
     /// Failed requests with a real Istio, and ten minutes of healthy traffic
     Failures,
     /// The same failures on connections that are older than the daemons
@@ -146,6 +148,7 @@ impl TestPart {
             }
             Self::Istio => cluster::run_istio_tests(workspace, 1, ClusterContent::MeshAndWorkloads),
             Self::Custom => cluster::run_istio_tests(workspace, 2, ClusterContent::CustomMeshAndWorkloads),
+            Self::Cilium => cluster::run_cilium_tests(workspace),
             Self::Failures => cluster::run_failure_tests(workspace, &cluster::ScenarioArgs::default()),
             Self::Late => cluster::run_late_failure_tests(workspace),
             Self::Day => cluster::run_day_tests(workspace, &cluster::ScenarioArgs::default()),

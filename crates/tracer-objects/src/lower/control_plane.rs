@@ -226,12 +226,12 @@ fn lower_mesh_config(config: &object::MeshConfig, values: &mut ValueParser) -> f
             .flatten()
             .flat_map(|own| own.hosts.iter().map(|host| (to_pattern(host), own.settings.cluster_local)))
             .collect(),
-        limits: facts::MeshLimits {
+        limits: Box::new(facts::MeshLimits {
             proxy: lower_proxy_config(default_config),
             pool: connection_pool.as_deref().map(lower_pool),
             has_outlier_detection: outlier_detection.is_some(),
             has_access_log: !access_log_file.is_empty() || !default_providers.access_logging.is_empty(),
-        },
+        }),
         authorization_providers: extension_providers.iter().filter_map(lower_authorization_provider).collect(),
     }
 }

@@ -108,7 +108,7 @@ fn read_label_filter(patterns: &str) -> (Vec<Name>, Vec<Name>) {
         match pattern.strip_prefix('!') {
             Some(excluded) if excluded.contains(['|', '[', '(', '?', '{', '\\']) => hidden.push(Name::default()),
             Some(excluded) => {
-                hidden.extend(excluded.split(['.', '*', '+', '^', '$']).max_by_key(|part| part.len()).map(to_name))
+                hidden.extend(excluded.split(['.', '*', '+', '^', '$']).max_by_key(|part| part.len()).map(to_name));
             }
             None => kept.push(to_name(pattern.trim_end_matches(".*"))),
         }

@@ -138,7 +138,7 @@ fn reduce(value: &mut Value, depth: usize) -> usize {
         _ if depth > MAX_DEPTH => return usize::MAX,
         Value::String(text) => size += text.len(),
         Value::Array(items) => {
-            size = items.iter_mut().map(|item| reduce(item, depth + 1)).fold(size, usize::saturating_add)
+            size = items.iter_mut().map(|item| reduce(item, depth + 1)).fold(size, usize::saturating_add);
         }
         Value::Object(fields) => fields.retain(|key, field| {
             let is_plain = |rule: &Value| rule.as_object().is_some_and(serde_json::Map::is_empty);

@@ -49,7 +49,7 @@ fn uses_the_defaults_of_istio_for_missing_settings() {
         service_entry_visibility: None,
         min_health_percent: 0,
         cluster_local: Vec::new(),
-        limits: tracer_istio::mesh::facts::MeshLimits::default(),
+        limits: Box::default(),
         authorization_providers: Vec::new(),
     };
     for config in ["accessLogEncoding: JSON", "outboundTrafficPolicy:", "# nothing", ""] {

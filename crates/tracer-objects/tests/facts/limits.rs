@@ -152,7 +152,7 @@ fn reads_pools_of_rules_sidecars_and_the_mesh() {
     let config = config_map.config;
     let proxy = ProxySettings { drain: Some(seconds(9)), ..ProxySettings::default() };
     assert_eq!(
-        config.limits,
+        *config.limits,
         MeshLimits { proxy, pool: Some(pool), has_outlier_detection: true, has_access_log: false }
     );
 }

@@ -11,7 +11,8 @@ fn policy(ingress: &Value) -> Value {
 }
 
 fn lower_part(object: Object) -> NetworkPolicy {
-    let delta = lower(&ClusterEvent::Applied(Box::new(object)), &IstioInstallation::default()).unwrap().unwrap();
+    let delta =
+        lower(&ClusterEvent::Applied(Box::new(object)), &IstioInstallation::default()).expect("valid").expect("a fact");
     let Some(Fact::CiliumNetworkPolicy(policy)) = delta.fact() else { panic!("{delta:?}") };
     policy.parts[0].clone()
 }

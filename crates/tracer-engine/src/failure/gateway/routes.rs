@@ -177,7 +177,7 @@ impl Routes {
         });
         let mut backends = find_backends(index, outcomes.iter(), at);
         backends.extend(cluster.filter(|_| !outcomes.is_empty()).and_then(|own| name_service(index, &own.host.into())));
-        Self { backends, outcomes }
+        Self { outcomes, backends }
     }
 
     fn size(&self) -> usize {

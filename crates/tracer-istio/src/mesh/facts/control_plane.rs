@@ -81,7 +81,7 @@ pub struct MeshConfig {
     pub min_health_percent: u8,
     /// The hosts of `serviceSettings` in their order, each with its `clusterLocal`.
     pub cluster_local: Vec<(Name, bool)>,
-    pub limits: MeshLimits,
+    pub limits: Box<MeshLimits>,
     /// The external authorization services that an AuthorizationPolicy with the action CUSTOM can name as its provider.
     pub authorization_providers: Vec<AuthorizationProvider>,
 }
@@ -262,9 +262,10 @@ impl MeshConfigMap {
             path_normalization,
             min_health_percent,
             cluster_local,
-            limits: MeshLimits { proxy, pool, has_outlier_detection, has_access_log },
+            limits,
             authorization_providers,
         } = own;
+        let MeshLimits { proxy, pool, has_outlier_detection, has_access_log } = *limits;
         let has = |setting| self.written.contains(&setting);
         if has(MeshSetting::RootNamespace) {
             merged.root_namespace = root_namespace;
@@ -350,7 +351,7 @@ impl Default for MeshConfig {
             path_normalization: PathNormalization::Base,
             min_health_percent: 0,
             cluster_local: Vec::new(),
-            limits: MeshLimits::default(),
+            limits: Box::default(),
             authorization_providers: Vec::new(),
         }
     }

@@ -90,7 +90,7 @@ fn add_ports(item: &SpecValue<'_>, all: &mut Vec<NetworkPort>) {
         item.fields(["portNumber", "portRange", "namedPort", "destinationNamedPort", "tcp", "udp", "sctp"]);
     let earlier = all.len();
     let mut add = |transport: Option<_>, ports| {
-        all.extend(transport.zip(ports).map(|(transport, ports)| NetworkPort { transport, ports }))
+        all.extend(transport.zip(ports).map(|(transport, ports)| NetworkPort { transport, ports }));
     };
     if single.is_set() {
         let [protocol, port] = single.fields(["protocol", "port"]);
