@@ -440,8 +440,15 @@ pub(crate) fn extend_remedy(remedy: &str, record: &FlowRecord) -> String {
     if may_be_translated { format!("{remedy} {TRANSLATED}") } else { remedy.to_owned() }
 }
 
+const FAILED_DIAL: VerdictText = VerdictText {
+    explanation: "The client's `connect()` failed before it sent a SYN.",
+    remedy: "For a Service, check its `internalTrafficPolicy` and the network plugin's agent on the client's node; for another \
+             address, check `ip route get` in the client's pod.",
+    fix_goal: verdict::FixGoal::Nothing,
+};
+
 pub(crate) fn verdict_text(
-    FlowRecord { verdict, outcome, server, scope, symptom, lookup, .. }: &FlowRecord,
+    FlowRecord { verdict, outcome, server, scope, symptom, lookup, ended_at, .. }: &FlowRecord,
 ) -> VerdictText {
     if let Some(text) = lookup.as_ref().and_then(|lookup| crate::lookup::notice_text(lookup.result)) {
         return text;
@@ -451,6 +458,7 @@ pub(crate) fn verdict_text(
     }
     match (verdict.reason, outcome) {
         (None, FlowOutcome::StillConnecting) => verdict::still_connecting_text(),
+        (Some(verdict::Reason::Unreachable), _) if *ended_at == Some(Component::Source) => FAILED_DIAL,
         _ => verdict.text(server.is_outside()),
     }
 }

@@ -109,6 +109,10 @@ fn describe(
 ) -> Option<FlowRecord> {
     let misses = index.count_misses();
     let server = called_party(index, dialled, index.address_owner(dialled.ip, at), None);
+    // A cluster with both families often has no IPv6 route to the outside, and its clients fall back to IPv4.
+    if dialled.ip.is_ipv6() && server.is_outside() && addresses.iter().any(IpAddr::is_ipv4) {
+        return None;
+    }
     let client = match addresses.iter().find(|ip| ip.is_ipv4() == dialled.ip.is_ipv4()) {
         Some(&ip) => party(
             Endpoint::new(ip, 0),
@@ -131,10 +135,8 @@ fn describe(
     };
     let details = match &server.service {
         _ if lacks_backend => "`connect()` failed before any SYN, so no proxy saw the call.".to_owned(),
-        Some(service) => format!(
-            "`connect()` failed before any SYN: the network plugin probably had no backend of {service} for this node."
-        ),
-        None => "`connect()` failed before any SYN: the pod has no route, or the network plugin refused it.".to_owned(),
+        Some(service) => format!("The network plugin probably had no backend of {service} for this node."),
+        None => "The pod has no route to this address, or the network plugin refused it.".to_owned(),
     };
     let traffic = traffic_of_connection(&client, &server, true);
     let from = Endpoint::new(client.ip, 0);

@@ -5,11 +5,12 @@
 
 use crate::classify::{Classification, Classifier, traffic_of_connection};
 use crate::flow::FlowView;
-use crate::record::{Attribution, DataplaneMode, EvidenceKind, EvidenceLine, FlowRecord, LegKind, Reporter, Traffic};
+use crate::record::{
+    Attribution, DataplaneMode, EvidenceKind, EvidenceLine, FlowRecord, LegKind, Party, Reporter, Traffic,
+};
 use crate::socket::{DialEvent, Socket};
 use rustc_hash::FxHashMap;
 use std::hash::Hash;
-use std::net::IpAddr;
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::{Cookie, Endpoint};
 use tracer_istio::party::called_party;
@@ -22,8 +23,8 @@ const GENERATION: usize = 14_000;
 #[derive(Debug, Default)]
 pub(crate) struct SocketBalancing {
     by_socket: RecentDials<Cookie>,
-    /// The dial of the latest flow from a client to a socket's address. It also stands for the failures of later requests.
-    by_route: RecentDials<(IpAddr, Endpoint)>,
+    /// The dials by the ID of a flow and its socket's address, which the records of later failures have too.
+    by_flow: RecentDials<(u64, Endpoint)>,
     /// Whether a sidecar has captured a connection to a Service's port. If so, `connect()` keeps these addresses.
     has_seen_service_address: bool,
 }
@@ -40,12 +41,9 @@ impl SocketBalancing {
     /// Notes what the kernel showed of a flow's dial. Adds a hint if neither it nor the facts show a load balancer.
     pub(crate) fn note_flow(&mut self, index: &Index, flow: &FlowView<'_>, result: &mut Classification) {
         let Some(client) = &flow.root.client else { return };
-        let Socket { cookie, local, remote, owner } = client.socket;
+        let Socket { cookie, remote, owner, .. } = client.socket;
         if let Some(dialled) = owner.is_as_dialled.then_some(remote).or_else(|| self.by_socket.get(&cookie)) {
-            return self.by_route.insert((local.ip, remote), dialled);
-        }
-        if !client.adopted {
-            self.by_route.remove(&(local.ip, remote));
+            return self.by_flow.insert((flow.root.key().serial(), remote), dialled);
         }
         if self.has_seen_service_address || !flow.is_captured() || index.socket_balancer().is_some() {
             return;
@@ -54,7 +52,6 @@ impl SocketBalancing {
         let service = index.address_owner(remote.ip, client.started_at).kubernetes_service();
         self.has_seen_service_address = service.is_some_and(|service| service.port(remote.port).is_some());
         if result.verdict.causes.iter().any(|cause| matches!(cause, Cause::TargetPortDialled | Cause::PortUndeclared))
-            && self.by_route.get(&(local.ip, remote)).is_none()
             && let Some((service, _)) = result.only_call().and_then(|call| guess_service(index, call))
         {
             let text = format!("this address and port are an endpoint of {service}, which the client may have called");
@@ -65,7 +62,7 @@ impl SocketBalancing {
     /// Corrects the record of a connect that the kernel or the plugin's setting shows as translated.
     pub(crate) fn judge(&self, index: &Index, classifier: &mut Classifier, record: &mut FlowRecord) {
         let real = Endpoint::new(record.server.ip, record.server.port);
-        match self.by_route.get(&(record.client.ip, real)).filter(|_| record.reporter == Reporter::Source) {
+        match self.by_flow.get(&(record.id.0, real)).filter(|_| record.reporter == Reporter::Source) {
             Some(dialled) if dialled == real => {}
             Some(dialled) => {
                 record
@@ -100,6 +97,11 @@ fn show_dialled_service(index: &Index, record: &mut FlowRecord, real: Endpoint, 
     if server.service.is_none() {
         return;
     }
+    // Without the setting, a simulation of the dialled call would get the route and the mutual TLS that this one lacked.
+    if index.socket_balancer().is_none() && has_proxy(&record.client) {
+        record.server.service = server.service;
+        return;
+    }
     if let Attribution::Pod(pod) = std::mem::replace(&mut record.server, server).identity
         && let Some(failure) = &mut record.failure
     {
@@ -122,14 +124,16 @@ pub(crate) fn list_translated_calls(record: &FlowRecord) -> Vec<Call> {
     record.simulation.calls.iter().map(translate).collect()
 }
 
+fn has_proxy(client: &Party) -> bool {
+    matches!(&client.identity, Attribution::Pod(pod) if matches!(pod.mesh, DataplaneMode::Sidecar | DataplaneMode::Ambient))
+}
+
 /// Returns the simulated call from an application in the mesh to the socket's address.
 fn find_call(FlowRecord { client, server, simulation, .. }: &FlowRecord) -> Option<&Call> {
-    let Attribution::Pod(pod) = &client.identity else { return None };
-    let is_captured = matches!(pod.mesh, DataplaneMode::Sidecar | DataplaneMode::Ambient);
     simulation
         .calls
         .iter()
-        .find(|call| is_captured && call.uid.is_none() && call.to == Endpoint::new(server.ip, server.port))
+        .find(|call| has_proxy(client) && call.uid.is_none() && call.to == Endpoint::new(server.ip, server.port))
 }
 
 /// Gives the cause `socket-load-balancing` to each simulated reason that a call to `dialled` need not have. Returns whether
@@ -219,12 +223,6 @@ impl<K: Hash + Eq> RecentDials<K> {
             self.0[1] = std::mem::take(&mut self.0[0]);
         }
         self.0[0].insert(key, dialled);
-    }
-
-    fn remove(&mut self, key: &K) {
-        for generation in self.0.iter_mut().filter(|generation| !generation.is_empty()) {
-            generation.remove(key);
-        }
     }
 }
 

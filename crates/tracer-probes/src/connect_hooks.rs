@@ -40,6 +40,9 @@ struct ProgramQuery {
     rest: [u32; 9],
 }
 
+/// Cilium attaches by a link since 1.14, unless the node still has the program of an older release.
+const UNSHARED: &str = "another program has this hook without BPF_F_ALLOW_MULTI (Cilium 1.14 and later share it after a reboot of the node)";
+
 const BPF_F_ALLOW_MULTI: u32 = 2;
 const BPF_F_QUERY_EFFECTIVE: u32 = 1;
 
@@ -62,7 +65,7 @@ impl ConnectHook {
     fn attach(&mut self, mount: &Path, node: Option<&NodeCgroups>) -> io::Result<()> {
         let mut wanted = Vec::new();
         for pods in self.find_pods(mount, node)? {
-            if pods.0.exists() && self.has_program_above(&pods.0, mount)? {
+            if pods.0.exists() && self.has_shared_program(pods.0.parent().unwrap_or(mount), mount)? {
                 wanted.push(pods);
             }
         }
@@ -82,18 +85,18 @@ impl ConnectHook {
         Ok(match node {
             Some(node) => node.own_kubepods().collect(),
             None if !self.links.is_empty() => self.links.iter().map(|(pods, _)| pods.clone()).collect(),
-            None if self.query(mount, BPF_F_QUERY_EFFECTIVE)?.count == 0 => Vec::new(),
+            None if !self.has_shared_program(mount, mount)? => Vec::new(),
             None => NodeCgroups::find(Some(mount), |_| true).iter().flat_map(NodeCgroups::own_kubepods).collect(),
         })
     }
 
-    /// Fails if a program on `pods` could turn off the one above it.
-    fn has_program_above(&self, pods: &Path, mount: &Path) -> io::Result<bool> {
-        for cgroup in pods.ancestors().skip(1).take_while(|cgroup| cgroup.starts_with(mount)) {
+    /// Returns whether `parent` or a cgroup above it has a program. Fails if one below `parent` could turn it off.
+    fn has_shared_program(&self, parent: &Path, mount: &Path) -> io::Result<bool> {
+        for cgroup in parent.ancestors().take_while(|cgroup| cgroup.starts_with(mount)) {
             match self.query(cgroup, 0)? {
                 ProgramQuery { count: 0, .. } => {}
                 ProgramQuery { attach_flags, .. } if attach_flags & BPF_F_ALLOW_MULTI != 0 => return Ok(true),
-                _ => return Err(io::Error::other("another program has this hook without BPF_F_ALLOW_MULTI")),
+                _ => return Err(io::Error::other(UNSHARED)),
             }
         }
         // The mount may have got its own program since the loop.

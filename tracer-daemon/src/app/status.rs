@@ -82,6 +82,8 @@ struct StatusData {
     facts: BTreeMap<Kind, KnownFacts>,
     istio: BTreeSet<IstioVersion>,
     mesh: MeshStatus,
+    /// Whether the network plugin's settings show that it leaves the `connect()` of pods alone.
+    plugin_exempts_pods: bool,
     unenforced: Option<UnenforcedPolicies>,
     watched: BTreeMap<WatchedCollection, WatchState>,
     kubernetes_events: Option<KubernetesEventCounts>,
@@ -221,8 +223,12 @@ impl DaemonStatus {
     pub(super) fn update_hooks(&self, hooks: &[HookStatus]) {
         self.with_state(|state| {
             for (hook, status) in state.hooks.iter_mut().zip(hooks) {
-                if hook.attached != (status.state == HookState::Attached) {
-                    *hook = self.describe_hook(status);
+                // Such a hook would have nothing to report, so it counts as one that waits for a load balancer.
+                let is_needless =
+                    state.plugin_exempts_pods && status.name.starts_with("cgroup/connect") && !hook.disabled;
+                let current = if is_needless { &HookState::Attached } else { &status.state };
+                if hook.attached != (*current == HookState::Attached) {
+                    *hook = self.describe_hook(&HookStatus { state: current.clone(), ..*status });
                 }
                 if status.missed > hook.missed {
                     hook.last_missed = Some(clock::wall());
@@ -295,6 +301,9 @@ impl DaemonStatus {
         let istio = index.control_planes().map(version).collect();
         self.with_state(|state| {
             state.istio = istio;
+            let is_read = |kind| index.count_objects(kind) > 0 && index.unread_objects(kind).len() == 0;
+            state.plugin_exempts_pods =
+                Kind::PLUGIN_SETTINGS.into_iter().any(is_read) && index.socket_balancer().is_none();
             let has_changed = state.mesh.update(index, self.facts_files.get().is_some());
             let Some(known) = state.facts.get(&Kind::MeshConfig).filter(|known| known.synced) else { return };
             let problem = state.mesh.problem();

@@ -5,7 +5,7 @@ use crate::wire::{Sender, payloads};
 use std::time::Duration;
 use tracer_engine::explain::explain_flow;
 use tracer_engine::record::{EvidenceKind, FlowRecord, Record};
-use tracer_engine::socket::{CgroupOwner, DialEvent, Payload, SocketOwner};
+use tracer_engine::socket::{CgroupOwner, DialEvent, Millis, Payload, SocketChange, SocketEvent, SocketOwner, Stall};
 use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_istio::mesh::facts::{Delta, Enforcement, Fact, MtlsMode, PluginConfig, PluginConflict, PluginSetting};
 use tracer_istio::net::{CgroupId, Cookie, Ktime};
@@ -27,6 +27,15 @@ fn lab() -> Lab {
         .vip("shop/vm", "10.96.0.10", &[], &[("tcp", 80, 8080)])
         .external_workload("shop/vm", "198.51.100.9");
     Lab::new(cluster.mtls(MtlsMode::Permissive))
+}
+
+fn lab_with_setting() -> Lab {
+    let mut lab = lab();
+    let conflicts =
+        vec![PluginSetting { conflict: PluginConflict::SocketBalancing, found: "on".into(), repair: "off" }];
+    let config = PluginConfig { key: key("kube-system/cilium-config"), conflicts, enforcement: Enforcement::Usual };
+    lab.cluster.facts.push(Fact::CiliumConfig(config));
+    lab
 }
 
 fn facts(deltas: Vec<Delta>) -> impl Iterator<Item = Input> {
@@ -74,13 +83,17 @@ fn has(flow: &FlowRecord, kind: EvidenceKind) -> bool {
 
 #[test]
 fn a_translated_call_has_the_dialled_address_and_does_not_blame_the_client() {
-    let flow = call_backend(lab(), Some(SERVICE), &Payload::Other);
-    assert_eq!(
-        (flow.verdict.reason, &flow.verdict.causes[..]),
-        (Some(Reason::Passthrough), &[Cause::SocketLoadBalancing][..])
-    );
-    assert_eq!((flow.server.ip, flow.simulation.calls[0].to), (ip("10.96.0.8"), endpoint(SERVICE)));
-    assert_eq!(flow.legs[0].server, endpoint(BACKEND));
+    // `impact` simulates the recorded call again, and translates it only by the setting.
+    for (lab, to) in [(lab_with_setting(), endpoint(SERVICE)), (lab(), endpoint(BACKEND))] {
+        let flow = call_backend(lab, Some(SERVICE), &Payload::Other);
+        assert_eq!(
+            (flow.verdict.reason, &flow.verdict.causes[..]),
+            (Some(Reason::Passthrough), &[Cause::SocketLoadBalancing][..])
+        );
+        assert_eq!((flow.server.ip, flow.simulation.calls[0].to), (to.ip, to));
+        assert_eq!(flow.legs[0].server, endpoint(BACKEND));
+        assert_eq!(flow.server.service, Some(key("shop/web")));
+    }
 }
 
 #[test]
@@ -92,12 +105,7 @@ fn the_setting_decides_only_if_neither_the_kernel_nor_the_host_shows_the_dial() 
         (Some(BACKEND), Payload::Other, Cause::TargetPortDialled),
         (Some(SERVICE), payloads::http(BACKEND), Cause::SocketLoadBalancing),
     ] {
-        let mut lab = lab();
-        let conflicts =
-            vec![PluginSetting { conflict: PluginConflict::SocketBalancing, found: "on".into(), repair: "off" }];
-        let config = PluginConfig { key: key("kube-system/cilium-config"), conflicts, enforcement: Enforcement::Usual };
-        lab.cluster.facts.push(Fact::CiliumConfig(config));
-        let flow = call_backend(lab, dialled, &payload);
+        let flow = call_backend(lab_with_setting(), dialled, &payload);
         assert_eq!(flow.verdict.cause(), Some(cause), "{dialled:?} {payload:?}");
         let kinds = [EvidenceKind::PluginSetting, EvidenceKind::ServiceTranslated];
         assert_eq!(kinds.map(|kind| has(&flow, kind)), [cause == Cause::SocketLoadBalancing; 2]);
@@ -111,6 +119,48 @@ fn a_call_to_a_port_that_the_service_lacks_does_not_end_the_hint() {
     lab.wire.advance(Duration::from_mins(1));
     let flow = call_backend(lab, None, &payloads::http("web"));
     assert!(flow.verdict.cause() == Some(Cause::TargetPortDialled) && has(&flow, EvidenceKind::ServiceTranslated));
+}
+
+#[test]
+fn a_later_failure_has_the_dial_of_its_own_flow() {
+    const PLAIN: &str = "shop/plain-0";
+    let mut lab = Lab::new(lab().cluster.plain(PLAIN, "10.244.1.42"));
+    let [translated, direct] = [(); 2].map(|()| {
+        let mut connection = lab.connect(PLAIN, BACKEND);
+        lab.wire.establish(&mut connection);
+        lab.wire.send(&mut connection, Sender::Client, &Payload::Other);
+        lab.wire.send(&mut connection, Sender::Server, &Payload::Other);
+        connection.client
+    });
+    for socket in [translated, direct] {
+        lab.wire.advance(Duration::from_mins(1));
+        let stall = Stall { lasted: Millis(3_000), unacknowledged: 40, retransmits: 4, heard: 0, dialogue: None };
+        lab.wire.events.push(SocketEvent { at: lab.wire.now, socket, change: SocketChange::Stalled(stall) });
+    }
+    let (cookie, owner, replacement) = (translated.cookie, translated.owner, Some(translated.remote));
+    let dial = Input::Dial(DialEvent { at: Ktime(2), cookie, owner, dialled: endpoint(SERVICE), replacement });
+    let events =
+        lab.wire.events.into_iter().map(Input::Socket).chain([Input::Tick(lab.wire.now + Duration::from_mins(1))]);
+    let records =
+        play(&mut Engine::new(EngineConfig::default()), facts(lab.cluster.deltas()).chain([dial]).chain(events));
+    let port = |record: &Record| if let Record::Failure(failure) = record { Some(failure.server.port) } else { None };
+    assert_eq!(records.iter().filter_map(port).collect::<Vec<_>>(), [80, 8080]);
+}
+
+#[test]
+fn a_missing_ipv6_route_to_the_outside_matters_only_without_ipv4() {
+    for (addresses, count) in [(&["10.244.1.40", "fd00::40"][..], 0), (&["fd00::40"], 1)] {
+        let mut cluster = lab().cluster;
+        for fact in &mut cluster.facts {
+            if let Fact::Pod(pod) = fact
+                && pod.key == key(CART)
+            {
+                pod.ips = addresses.iter().copied().map(ip).collect();
+            }
+        }
+        let inputs = facts(cluster.deltas()).chain(refuse("2001:db8::7:443"));
+        assert_eq!(finish(&mut Engine::new(EngineConfig::default()), inputs).len(), count);
+    }
 }
 
 fn refuse(to: &str) -> [Input; 2] {

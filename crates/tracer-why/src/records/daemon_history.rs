@@ -120,7 +120,7 @@ pub(super) fn check_state(status: &Status, TimeRange { since, until }: TimeRange
     }
     let reads_no_payload = |hook: &Hook| hook.disabled && hook.name.starts_with(PAYLOAD_HOOKS);
     if status.hooks.iter().any(reads_no_payload) {
-        let says = "the daemon runs with `--first-bytes off`, so it reads no HTTP or gRPC status";
+        let says = "the daemon runs with `--first-bytes off`, so it reads no HTTP or gRPC status, and misses connects without a SYN";
         add(true, GapKind::FirstBytes, says.to_owned());
     }
     for hook @ Hook { name, required: _, attached, disabled: _, off_because, missed, last_missed } in &status.hooks {

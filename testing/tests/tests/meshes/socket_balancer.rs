@@ -92,3 +92,20 @@ fn without_the_hook_why_follows_the_setting_and_has_a_gap() {
     let why = ask_why("balancer-unshared", Sharing::Exclusive, SETTING, 1);
     assert!(why["gaps"].to_string().contains("hook cgroup/connect4 is off"), "{why:#}");
 }
+
+#[test]
+fn an_unshared_hook_is_no_problem_if_the_plugin_exempts_pods() {
+    let mesh = start_mesh("basic", &MeshOptions::default());
+    let _balancer = SocketBalancer::attach(mesh.cgroup(), Sharing::Exclusive, &[]).expect("a load balancer");
+    let folder = tempfile::tempdir().expect("a folder");
+    let facts = folder.path().join("cluster.yaml");
+    let setting = SETTING.replace("'true'", "'true', bpf-lb-sock-hostns-only: 'true'");
+    fs::write(&facts, fs::read_to_string(mesh.facts()).expect("facts") + &setting).expect("a file");
+    let daemon = start_daemon(build_daemon("balancer-exempting", &mesh, &facts));
+    let has_all_hooks = poll(|| {
+        let output = daemon.client(&["status", "-o", "json"]).output().expect("mesh-tracer runs");
+        let status: Value = serde_json::from_slice(&output.stdout).expect("a status");
+        status["hooks"].as_array()?.iter().all(|hook| hook["attached"] == true).then_some(())
+    });
+    assert!(has_all_hooks.is_some());
+}

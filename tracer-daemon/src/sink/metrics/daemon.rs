@@ -174,7 +174,9 @@ impl DaemonMetrics {
     /// Sets whether a probe is attached. The argument `without` names the data that is missing while the probe is off.
     pub fn set_probe(&self, probe: &'static str, attached: bool, without: &'static str) {
         self.attached.get_or_create(&ProbeLabels { probe }).set(attached.into());
-        if !attached {
+        if attached {
+            self.off.remove(&MissingProbeLabels { probe, without });
+        } else {
             self.off.get_or_create(&MissingProbeLabels { probe, without }).set(1);
         }
     }
