@@ -34,6 +34,7 @@ use tracer_api::{
     AnalyzeAnswer, Coverage, DerivedCallImpact, Finding, Gap, ObjectImpact, RenderImpact, Severity, VERSION,
 };
 use tracer_istio::gap::GapKind;
+use tracer_istio::gateway_calls::ExposedHosts;
 use tracer_istio::impact::{AccessLoss, Effect, ServerComparison, find_access_losses, hide_policies};
 use tracer_istio::mesh::facts::PolicyDirection;
 use tracer_istio::mesh::index::Index;
@@ -97,6 +98,8 @@ pub(crate) fn judge(
     let mut coverage = Coverage::new(is_empty.then(|| Gap::new(GapKind::NoEvidence, "the manifests imply no call")));
     gaps::add_gaps([&base.seen, &new.seen], &judged, &reach, &mut coverage);
     coverage.extend(unverified);
+    let unexposed = ExposedHosts::new(&base.index).describe_losses(&ExposedHosts::new(&new.index));
+    coverage.extend(unexposed.into_iter().map(|says| Gap::new(GapKind::Gateway, says)));
     coverage.extend(describe_unknown(&calls, &findings));
     coverage.extend(describe_other_losses(&losses, &ports));
     for note in analysis.coverage.notes() {

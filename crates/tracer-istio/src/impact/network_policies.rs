@@ -13,6 +13,7 @@ use crate::mesh::index::Index;
 use crate::mesh::network_policy::{
     Lifeline, SideCheck, WireConnection, WireEnd, XDS_PORT, find_lifelines, has_dns_cache,
 };
+use crate::mesh::xds::cluster::UNKNOWN_PORT;
 use crate::net::{Ktime, Name, PROBE_ADDRESSES};
 use crate::walk::find_wire_connections;
 use crate::walk::outcome::{Call, ClientBytes, MaybeKnown};
@@ -126,7 +127,7 @@ impl PlanBuilder<'_> {
         let (port, is_ingress) = (connection.port, direction == PolicyDirection::Ingress);
         let is_probe =
             is_ingress && !connection.by_node_port && matches!(other, WireEnd::Node(node, _) if *node == pod.node);
-        if is_probe || other.pod().is_some_and(|other| other.key == pod.key) {
+        if is_probe || port == UNKNOWN_PORT || other.pod().is_some_and(|other| other.key == pod.key) {
             return;
         }
         let mut widen = |whom: &str, why: &str| {

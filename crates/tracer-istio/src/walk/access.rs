@@ -124,7 +124,7 @@ pub(super) fn check<'a, T: Trace>(
 }
 
 /// Returns whether the mesh certificate is that of an unknown client: outside the cluster, or before an east-west gateway.
-fn hides_peer(context: &CallContext<'_>, endpoint: &HopEndpoint<'_>) -> bool {
+pub(super) fn hides_peer(context: &CallContext<'_>, endpoint: &HopEndpoint<'_>) -> bool {
     let passes_tls = |pod: &Pod| {
         let scope = ProxyScope::new(context.index, pod, context.as_of);
         let servers = find_servers(&scope, &find_service_targets(context.index, pod));

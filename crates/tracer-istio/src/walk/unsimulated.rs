@@ -3,7 +3,7 @@
 
 use super::context::{CallContext, HopEndpoint, SourceCapture, SourcePath, Trace};
 use super::outcome::{CallSource, Caveat, ClientBytes};
-use super::{ambient, gateway};
+use super::{access, ambient, gateway};
 use crate::gap::GapKind;
 use crate::mesh::enrolment;
 use crate::mesh::facts::{Enrolment, Kind, Labels, ObjectKey, Pod};
@@ -35,6 +35,7 @@ pub(super) fn add_caveats<'a, T: Trace>(
         gateway_routes(context, endpoints, reason),
         other_clusters(context, path, reason),
         unknown_label(context, path, endpoints),
+        accepted_domains(context, endpoints),
         proxyless_grpc(context, endpoints, reason),
         withheld(Kind::BackendTLSPolicy, path.decisions.cluster.is_some()),
         withheld(Kind::TrafficExtension, has_envoy),
@@ -131,7 +132,11 @@ fn unknown_label<T>(
         context.index.selects_workload(selector, pod, Some(pod.map_or(&own, |pod| &pod.labels))).err().cloned()
     };
     let unknown = "which istiod takes from Nodes or settings that the facts lack";
-    if let Some(routes) = path.decisions.routes {
+    // The path has no routes if the unknown label has excluded all of their rules.
+    let service = chosen_service(context, path)
+        .filter(|_| path.decisions.routes.is_none() && path.decisions.capture == SourceCapture::Sidecar);
+    let unused = service.into_iter().flat_map(|own| context.index.virtual_services_by_host().matching(&own.hostname));
+    for routes in unused.flatten().map(|own| &**own).chain(path.decisions.routes) {
         let of_http = routes.http.iter().flat_map(|route| &route.matches).map(|own| &own.source_labels);
         let of_streams =
             routes.tcp.iter().chain(&routes.tls).flat_map(|route| &route.matches).map(|own| &own.source_labels);
@@ -149,6 +154,17 @@ fn unknown_label<T>(
     Some(Caveat::Gap(
         GapKind::Facts,
         format!("the subset {name} of {service} needs the label {key}={value}, {unknown}"),
+    ))
+}
+
+/// Returns the trust domains that a server accepts, if the client's is unknown. `impact` then reports their change.
+fn accepted_domains(context: &CallContext<'_>, endpoints: &[&HopEndpoint<'_>]) -> Option<Caveat> {
+    let endpoint = endpoints.first().filter(|own| context.is_predicted() && access::hides_peer(context, own))?;
+    let mesh = context.index.mesh_config_of(endpoint.pod?);
+    let domains: Vec<&str> = mesh.trust_domain_aliases.iter().chain([&mesh.trust_domain]).map(|own| &**own).collect();
+    Some(Caveat::Gap(
+        GapKind::Unsimulated,
+        format!("the client's trust domain is unknown, and must be {}", domains.join(" or ")),
     ))
 }
 

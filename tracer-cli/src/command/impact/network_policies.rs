@@ -98,7 +98,11 @@ fn find_answer(
     }
     for connection in plan.to_unknown_address.iter().map(|position| simulated[*position]) {
         if connection.before().is_some_and(|before| before.caveats().iter().any(Caveat::is_about_other_clusters)) {
-            unknown.add(GapKind::Unsimulated, ASSUMED_PORTS.to_owned(), &connection.describe_call());
+            unknown.add(
+                GapKind::Unsimulated,
+                format!("{ASSUMED_PORTS} ({})", Caveat::SINGLE_CLUSTER),
+                &connection.describe_call(),
+            );
         }
     }
     coverage.extend(unknown.into_gaps());

@@ -233,6 +233,7 @@ fn the_identity_of_a_client_in_another_cluster_is_unknown() {
             |spec| call_from_outside(to, "8080_._.web.shop", "istio-http/1.1 --client-cert", &[authorization(spec)]);
         let answer = call("rules: [{from: [{source: {namespaces: [shop]}}]}]");
         assert!(name(&answer) == delivered && has_caveat(&answer, "shop/guard"), "{answer}");
+        assert!(has_caveat(&answer, "must be cluster.local"), "{answer}");
         assert_eq!(name(&call("")), "authorization-denied");
     }
 }
@@ -263,5 +264,49 @@ fn recognizes_the_files_of_two_clusters() {
     for (second, is_mixed) in [(cluster_id("west"), true), (far("tcp"), false)] {
         let answer = explain("demo", &east(&[second]), TO_WEB);
         assert_eq!(answer["gaps"].to_string().contains("of two clusters"), is_mixed, "{answer}");
+    }
+}
+
+#[test]
+fn a_route_for_clients_with_an_unknown_label_is_a_gap() {
+    for (key, status) in [("topology.istio.io/cluster", 1), ("app", 0)] {
+        let rule = format!("{{match: [{{sourceLabels: {{{key}: east}}}}], directResponse: {{status: 503}}}}");
+        let routes = networking("VirtualService", "shop/one", &format!("hosts: [web], http: [{rule}]"));
+        let printed = impact(&[settings("")], "web.shop:8080", &routes);
+        assert_eq!(printed.status, Some(status), "{printed:?}");
+    }
+}
+
+#[test]
+fn a_named_target_port_and_a_server_name_are_doubts() {
+    let mut named = far("http");
+    named["spec"]["ports"][0]["targetPort"] = json!("web");
+    for (to, change, status) in [
+        ("far.shop:80", egress("{ports: [{port: 80}, {port: 15443}]}"), 1),
+        ("far.shop:80", egress("{}"), 0),
+        ("web.shop:8080", rule("web", "trafficPolicy: {tls: {mode: ISTIO_MUTUAL, sni: other}}"), 1),
+        ("web.shop:8080", rule("web", "trafficPolicy: {tls: {mode: ISTIO_MUTUAL}}"), 0),
+    ] {
+        let printed = impact(&[cluster_id("east"), settings(""), named.clone()], to, &change);
+        assert_eq!(printed.status, Some(status), "{change}: {printed:?}");
+    }
+}
+
+#[test]
+fn exposing_fewer_hosts_is_a_gap() {
+    let expose = |host: &str| {
+        let server = "port: {number: 15443, name: tls, protocol: TLS}, tls: {mode: AUTO_PASSTHROUGH}";
+        networking(
+            "Gateway",
+            "istio-system/exposed",
+            &format!("selector: {{app: cross}}, servers: [{{{server}, hosts: ['{host}']}}]"),
+        )
+    };
+    let old = [expose("*.cluster.local")];
+    for (host, is_lost) in [("*.data.svc.cluster.local", true), ("*.local", false)] {
+        for args in ["impact --base old -f new", "impact --tape TAPE -f new"] {
+            let printed = run("basic", &old, &[("old", &old[0].to_string()), ("new", &expose(host).to_string())], args);
+            assert_eq!(printed.out.contains("no longer exposes all of *.cluster.local"), is_lost, "{printed:?}");
+        }
     }
 }

@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 /// The usual port of an east-west gateway (`DefaultNetworkGatewayPort`).
 pub const EAST_WEST_PORT: u16 = 15443;
+/// Stands for a named target port whose number only another cluster knows.
+pub(crate) const UNKNOWN_PORT: u16 = 0;
 
 /// An outbound cluster of Envoy, `outbound|port|subset|host`, with its DestinationRule.
 #[derive(Clone, Debug)]

@@ -9,10 +9,10 @@ use crate::mesh::peer_authentication::port_mtls_mode;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::RegistryService;
 use crate::mesh::xds::client_tls::{HopEncryption, choose_for_endpoint};
-use crate::mesh::xds::cluster::{EAST_WEST_PORT, OutboundCluster};
+use crate::mesh::xds::cluster::{EAST_WEST_PORT, OutboundCluster, UNKNOWN_PORT};
 use crate::net::{Endpoint, HBONE_PORT, Name};
 use crate::verdict::{Class, Reason};
-use crate::walk::context::{CallContext, HopEndpoint, SourcePath, Trace, VisibleTarget};
+use crate::walk::context::{CallContext, HopEndpoint, PolicyUse, SourcePath, Trace, VisibleTarget};
 use crate::walk::outcome::{Caveat, Outcome, Outcomes};
 
 const TO_POD: &str = "a pod of another cluster on this network";
@@ -41,7 +41,7 @@ pub(in crate::walk) fn add_for_envoy<'a, T: Trace>(
         return;
     }
     let by_name = || index.endpoints(service, cluster.port, context.as_of).iter().map(|own| own.port).min();
-    let port = cluster.port.target.or_else(by_name).unwrap_or(cluster.port.number);
+    let port = cluster.port.target.or_else(by_name).unwrap_or(UNKNOWN_PORT);
     let labels: Labels = service.selector.iter().chain(subset.into_iter().flat_map(Labels::iter)).cloned().collect();
     let assumed = ServiceEndpoint {
         ip: context.to.ip,
@@ -67,6 +67,8 @@ pub(in crate::walk) fn add_for_envoy<'a, T: Trace>(
         let is_refused = !has_mtls && mode.mode == MtlsMode::Strict;
         needs.extend(is_refused.then(|| to_gap(&format!("{} refuses the call, if it applies there too", mode.source))));
     }
+    let sni = cluster.policy.and_then(|policy| policy.tls?.sni.as_ref()).filter(|_| ways.len() > 1);
+    needs.extend(sni.map(|name| to_gap(&format!("an east-west gateway needs a route for the server name {name}"))));
     if !has_mtls {
         needs.push(to_gap(&format!(
             "without mutual TLS, the call reaches no pod behind an east-west gateway ({choice})"
@@ -117,18 +119,30 @@ impl RemoteHop {
         }
         let mut path = path.clone();
         let describe = || {
-            let ways: Vec<_> = ways.iter().map(|(peer, port)| format!("port {port} of {peer}")).collect();
+            let ways: Vec<_> = ways.iter().map(|(peer, port)| describe_way(peer, *port)).collect();
             format!("to {}", ways.join(", or to "))
         };
         path.trace.add_step(context.proxy, describe, || "istiod merges the endpoints of all clusters");
         let mut remote = Outcomes::new();
         for (peer, port) in ways {
             let (address, mut ends) = (Endpoint { port, ..context.to }, Outcomes::new());
-            let endpoint =
-                HopEndpoint { address, encryption, has_external_proxy: true, ..HopEndpoint::unknown(context) };
-            super::end_at_endpoints(context, &path, VisibleTarget::Unknown, &[endpoint], &mut ends);
+            let endpoints =
+                [HopEndpoint { address, encryption, has_external_proxy: true, ..HopEndpoint::unknown(context) }];
+            super::end_at_endpoints(context, &path, VisibleTarget::Unknown, &endpoints, &mut ends);
             if ends.iter().all(|own| own.reason == Reason::NetworkPolicyDenied) {
-                caveats.push(to_gap(&format!("network policies deny the client's egress to port {port} of {peer}")));
+                let way = describe_way(peer, port);
+                if port == UNKNOWN_PORT {
+                    caveats
+                        .push(Caveat::NetworkPolicy(format!("network policies may deny the client's egress to {way}")));
+                    let open = CallContext { policies: PolicyUse::Ignore, caveats: Vec::new(), ..*context };
+                    ends.clear();
+                    super::end_at_endpoints(&open, &path, VisibleTarget::Unknown, &endpoints, &mut ends);
+                } else {
+                    caveats.push(to_gap(&format!(
+                        "network policies deny the client's egress to {way} ({})",
+                        Caveat::SINGLE_CLUSTER
+                    )));
+                }
             }
             for end in ends {
                 match remote.iter_mut().find(|own| own.reason == end.reason) {
@@ -156,6 +170,10 @@ fn add_caveats(outcome: &mut Outcome, caveats: &[Caveat]) {
     }
 }
 
+fn describe_way(peer: &str, port: u16) -> String {
+    if port == UNKNOWN_PORT { format!("the named target port of {peer}") } else { format!("port {port} of {peer}") }
+}
+
 fn to_gap(what: &str) -> Caveat {
     Caveat::Gap(GapKind::Unsimulated, format!("{}: {what}", Caveat::OTHER_CLUSTERS))
 }
@@ -166,7 +184,6 @@ fn describe_endpoints(cluster: &OutboundCluster<'_>) -> Vec<String> {
     let labels = cluster.subset_labels().into_iter().flat_map(Labels::iter);
     parts.extend(labels.map(|(key, value)| format!("the label {key}={value}")));
     if let Some(tls) = cluster.policy.and_then(|policy| policy.tls) {
-        parts.extend(tls.sni.iter().map(|name| format!("a route for the server name {name}")));
         let names = &tls.subject_alt_names;
         parts.extend((!names.is_empty()).then(|| format!("the identity {}", names.join(" or "))));
     }

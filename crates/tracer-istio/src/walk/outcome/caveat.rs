@@ -60,6 +60,8 @@ pub enum Caveat {
 impl Caveat {
     /// The beginning of every caveat about the other clusters of the mesh.
     pub const OTHER_CLUSTERS: &str = "Istio is set up for several clusters, but only this one is read";
+    /// The way to close such a gap for good.
+    pub const SINGLE_CLUSTER: &str = "without other clusters, set `clusterLocal` for the host `*` in `serviceSettings`";
 
     pub fn is_about_other_clusters(&self) -> bool {
         matches!(self, Self::Unsimulated(text) | Self::Gap(_, text) if text.starts_with(Self::OTHER_CLUSTERS))
