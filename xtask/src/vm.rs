@@ -198,7 +198,9 @@ impl<'a> GuestJob<'a> {
             Architecture::Arm64.select_target(cargo.args(UNOPTIMIZED));
         }
         let built = test_programs::build_tests(cargo, TEST_PROGRAM)?;
-        let (init, folder) = (built.program(INIT)?, vm_folder(workspace)?);
+        let init = built.program(INIT)?;
+        let folder = vm_folder(workspace)?.join(format!("{machine:?}-{}", programs[0]).to_lowercase());
+        fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
         let paths = programs.iter().map(|name| built.program(name)).collect::<Result<Vec<_>>>()?;
         let mut userland = match machine.architecture() {
             Architecture::Amd64 => Userland::copy_from_host(&[&paths[..], &[init]].concat())?,
@@ -239,7 +241,7 @@ impl<'a> GuestJob<'a> {
             fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
             let program = GuestProgram { name: self.name, path: &self.program, args };
             let programs = [program];
-            let initramfs = self.userland.archive(kernel, &programs)?;
+            let initramfs = self.userland.archive(kernel, self.machine.cpus(), &programs)?;
             let guest = Guest {
                 label,
                 machine: self.machine,

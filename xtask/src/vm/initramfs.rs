@@ -86,7 +86,12 @@ impl Userland {
     }
 
     /// Returns the archive for one kernel.
-    pub(super) fn archive(&self, kernel: &KernelPackage, programs: &[GuestProgram<'_>]) -> Result<Vec<u8>> {
+    pub(super) fn archive(
+        &self,
+        kernel: &KernelPackage,
+        cpus: usize,
+        programs: &[GuestProgram<'_>],
+    ) -> Result<Vec<u8>> {
         let mut archive = self.files.clone();
         // The kernel opens this device as stdin, stdout and stderr of init, before init can mount anything.
         archive.add_character_device("/dev/console", (5, 1));
@@ -104,7 +109,8 @@ impl Userland {
             })
             .collect();
         // The guest's `/init` reads `/plan.json`, loads the listed modules, and then runs the listed programs.
-        archive.add_file("/plan.json", json!({ "modules": modules, "programs": programs }).to_string().as_bytes());
+        let plan = json!({ "cpus": cpus, "modules": modules, "programs": programs });
+        archive.add_file("/plan.json", plan.to_string().as_bytes());
         Ok(archive.finish())
     }
 }

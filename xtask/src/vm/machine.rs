@@ -35,16 +35,21 @@ impl Machine {
         }
     }
 
+    pub(super) fn cpus(self) -> usize {
+        if self == Self::ManyCpus { 32 } else { 1 }
+    }
+
     /// Returns QEMU's command. The caller defines `console` and `report`, the character devices of the two serial ports.
     pub(super) fn qemu(self) -> Command {
         let (program, options): (_, &[&str]) = match self {
-            Self::Amd64 => ("qemu-system-x86_64", &[PC, "-smp 1 -m 768"]),
-            Self::ManyCpus => ("qemu-system-x86_64", &[PC, "-smp 32 -m 2048"]),
-            Self::Arm64 => ("qemu-system-aarch64", &[ARM_SERVER, COUNTED_TIME, "-smp 1 -m 2048"]),
+            Self::Amd64 => ("qemu-system-x86_64", &[PC, "-m 768"]),
+            Self::ManyCpus => ("qemu-system-x86_64", &[PC, "-m 2048"]),
+            Self::Arm64 => ("qemu-system-aarch64", &[ARM_SERVER, COUNTED_TIME, "-m 2048"]),
         };
         let mut qemu = Command::new(program);
         // With a thread for each CPU, those that wait for a spinlock would starve its holder on a small host.
         qemu.args(["-accel", "tcg,thread=single"]).args(options.iter().flat_map(|options| options.split(' ')));
+        qemu.arg("-smp").arg(self.cpus().to_string());
         qemu
     }
 }

@@ -44,7 +44,9 @@ fn run_and_report() -> Result<()> {
 }
 
 fn run_plan(port: &mut File) -> Result<()> {
-    let GuestPlan { modules, programs } = GuestPlan::read()?;
+    let GuestPlan { cpus, modules, programs } = GuestPlan::read()?;
+    let usable = std::thread::available_parallelism().context("cannot count the CPUs")?.get();
+    ensure!(usable == cpus, "the kernel runs on {usable} of {cpus} CPUs");
     for module in &modules {
         load_module(module)?;
     }
@@ -116,6 +118,8 @@ const PLAN_FILE: &str = "/plan.json";
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct GuestPlan {
+    /// The number of CPUs that must be online.
+    cpus: usize,
     /// The kernel modules, in the order in which they can be loaded.
     modules: Vec<PathBuf>,
     programs: Vec<GuestProgram>,
