@@ -36,7 +36,7 @@ fn describe_each<const N: usize>(trace: &mut Trace, pods: [&DnsPod; N]) -> [Vec<
 #[tokio::test]
 async fn the_reserves_of_all_cpus_evict_no_fresh_label() {
     let [healthy, wandering, busy] = ["127.9.0.34"; 3].map(DnsPod::new);
-    let mut trace = healthy.trace();
+    let (mut trace, start) = (healthy.trace(), clock::ktime());
     for cpu in aya::util::online_cpus().expect("CPUs") {
         if move_to_cpu(cpu) {
             wandering.ask(&format!("cpu{cpu}"), A, NXDOMAIN);
@@ -44,9 +44,13 @@ async fn the_reserves_of_all_cpus_evict_no_fresh_label() {
     }
     healthy.ask("db.blog.shop.svc.cluster.local", A, NXDOMAIN);
     (0..600).for_each(|number| busy.ask(&format!("n{number}"), A, NXDOMAIN));
+    assert_eq!(trace.probes.take_lookups(start), [], "this only empties the ring");
+    let misses = trace.probes.count_dns_answers();
+    // The kernel reports a success only while it has the label of a miss.
     healthy.ask("db.blog.svc.cluster.local", A, FOUND);
-    healthy.search("sevrer", NXDOMAIN);
-    assert_eq!(describe_each(&mut trace, [&healthy]), [["1 nxdomain sevrer"]]);
+    healthy.ask("web.blog.svc.cluster.local", A, FOUND);
+    take_events(&mut trace);
+    assert_eq!(trace.probes.count_dns_answers(), misses + 1);
 }
 
 #[tokio::test]
