@@ -77,7 +77,7 @@ impl<'z> ClusterContent<'z> {
 #[command(disable_help_flag = true)]
 pub(crate) struct ScenarioArgs {
     /// Use the running cluster of this kubeconfig, instead of a new one
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", conflicts_with = "cni")]
     kubeconfig: Option<PathBuf>,
     #[command(flatten)]
     network: NetworkArgs,
@@ -266,10 +266,10 @@ pub(crate) fn run_cilium_tests(workspace: &Workspace) -> Result<Tally> {
     let machine = confinement::MachineState::read()?;
     let mut total = Tally::default();
     for network in NetworkArgs::CILIUM_MODES {
-        total += test_on_new_cluster(workspace, 2, network, ClusterContent::MeshAndWorkloads, |kubeconfig| {
+        let result = test_on_new_cluster(workspace, 2, network, ClusterContent::MeshAndWorkloads, |kubeconfig| {
             let mut tally = Tally::default();
-            // `test` leaves other PeerAuthentications behind, and generated policies cut the mesh off from istiod.
-            for step in ["cilium", "test"] {
+            // `test` needs the pods of all records, and `cilium` replaces some. Generated policies cut off istiod.
+            for step in ["test", "cilium"] {
                 tally += test_programs::run_and_count(istio_tests(workspace)?.arg(step).arg(kubeconfig), Tally::parse)?;
             }
             tally += run_policy_tests(workspace, &ScenarioArgs::on_cluster(kubeconfig, &["--cases=20"]))?;
@@ -277,7 +277,9 @@ pub(crate) fn run_cilium_tests(workspace: &Workspace) -> Result<Tally> {
                 machine.check_untouched(network.has_socket_balancing()).map(|()| String::new())
             });
             Ok(tally)
-        })?;
+        });
+        machine.check_untouched(false)?;
+        total += result?;
     }
     Ok(total)
 }

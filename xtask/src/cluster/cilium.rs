@@ -77,6 +77,12 @@ impl NetworkArgs {
 /// Installs Cilium, and waits until the nodes are Ready. Fails if it has changed the machine.
 pub(super) fn install(workspace: &Workspace, kubeconfig: &Path, network: NetworkArgs) -> Result<()> {
     let machine = MachineState::read()?;
+    let started = start_agents(workspace, kubeconfig, network);
+    // An agent may change the machine and then crash.
+    machine.check_untouched(started.is_ok() && network.has_socket_balancing()).and(started)
+}
+
+fn start_agents(workspace: &Workspace, kubeconfig: &Path, network: NetworkArgs) -> Result<()> {
     let kubectl = Kubectl::new(workspace, kubeconfig)?.in_folder(&cilium_folder(workspace));
     let mut helm = kubectl.client("helm");
     helm.env("PATH", workspace.search_path()).args(["template", "cilium", "--namespace=kube-system"]);
@@ -98,5 +104,5 @@ pub(super) fn install(workspace: &Workspace, kubeconfig: &Path, network: Network
                 kubeconfig.display()
             )
         })?;
-    machine.check_untouched(network.has_socket_balancing())
+    Ok(())
 }

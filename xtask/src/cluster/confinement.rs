@@ -37,9 +37,9 @@ const PATHS: [&str; 7] = [
     "/lib/modules",
 ];
 
-/// Commands that list the devices of the machine's network namespace, their eBPF programs, and the firewall's chains.
-const NETWORK_LISTS: [(&str, &[&str]); 3] =
-    [("ip", &["-brief", "link"]), ("bpftool", &["net"]), ("iptables", &["--list-rules"])];
+/// Commands that list the devices of the machine's network namespace, and the firewall's chains. The agent creates
+/// `cilium_host` in its network namespace before it attaches a program to any device there.
+const NETWORK_LISTS: [(&str, &[&str]); 2] = [("ip", &["-brief", "link"]), ("iptables", &["--list-rules"])];
 
 /// Replaces each volume from the machine with an empty folder. Refuses a container that could change the kernel without one.
 pub(super) fn confine_pod(pod: &mut Value) -> Result<()> {
@@ -78,9 +78,7 @@ impl MachineState {
         lines.extend(PATHS.map(|path| format!("{path} exists: {}", Path::new(path).exists())));
         for (program, args) in NETWORK_LISTS {
             let list = shell::read_output(Command::new(program).args(args))?.to_lowercase();
-            lines.extend(
-                list.lines().filter(|line| line.contains("cilium") || line.contains("cil_")).map(str::to_owned),
-            );
+            lines.extend(list.lines().filter(|line| line.contains("cilium")).map(str::to_owned));
         }
         let tree = shell::read_output(Command::new("bpftool").args(["--json", "cgroup", "tree"]))?;
         let (nodes, others) = find_cgroups(&serde_json::from_str(&tree).context("the output of bpftool is not JSON")?);
