@@ -308,7 +308,7 @@ fn find_access_log(
     let namespace = call.from.split('/').next().unwrap_or_default();
     let command = ["logs", "-n", namespace, name, "--all-containers", "--tail=2000"];
     let text = mesh.kubectl.run(&command)?;
-    Ok(text.lines().find(|line| line.contains(&format!(" {} ", answer.local))).map(str::to_owned))
+    Ok(text.lines().rfind(|line| line.contains(&format!(" {} ", answer.local))).map(str::to_owned))
 }
 
 #[cfg(test)]

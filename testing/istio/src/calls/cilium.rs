@@ -76,7 +76,9 @@ impl CiliumTest<'_> {
         let namespaces: BTreeSet<_> = clients.chain(["search", "legacy"]).collect();
         let mut impact = vec!["impact", "-A", "-o=json"];
         impact.extend(namespaces.iter().flat_map(|&namespace| ["--network-policies", namespace]));
-        self.mesh.kubectl.paste(&join_commands(&self.mesh.ask(&impact)?)?)?;
+        for answer in self.mesh.kubectl.read_output(self.mesh.client()?.args(impact), &[0, 1])?.lines() {
+            self.mesh.kubectl.paste(&join_commands(&serde_json::from_str(answer)?)?)?;
+        }
         let policies = self.wait_for_policies()?;
         self.check_verdicts(&parse_calls(UNSEEN_CALL))?;
         Ok(format!("{} calls, {policies} policies", self.check_verdicts(self.working.iter().copied())?.len()))
@@ -105,10 +107,10 @@ impl CiliumTest<'_> {
     }
 
     fn check_translated_call(&self) -> Result<String> {
-        let call = "lb  cilium-lab/client  web.cilium-lab:81  http  reset|closed|503  rejected plaintext-to-strict";
+        let call = "lb  cilium-lab/client  web.cilium-lab:81  http  reset|closed|503  rejected plaintext-to-strict socket-load-balancing";
         self.check_verdicts(&parse_calls(call))?;
         let explain = ["explain", "--kube", "--from=cilium-lab/client", "--to=web.cilium-lab:81"];
-        for question in [&explain[..], &["why", "-A", "cilium-lab/client"]] {
+        for question in [&explain[..], &["why", "-A", "--details", "cilium-lab/client"]] {
             self.check_answer(question, "bpf-lb-sock-hostns-only")?;
         }
         Ok(String::new())
