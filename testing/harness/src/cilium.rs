@@ -36,7 +36,9 @@ fn check_policies(kubectl: &Kubectl, agents: &[String]) -> Result<Vec<Value>> {
         // Cilium's operator reports whether a policy of its own kinds is valid. The agents ignore the invalid ones.
         let status = &policy["status"]["conditions"][0]["status"];
         ensure!(policy["apiVersion"] != "cilium.io/v2" || status.is_string(), "Cilium has not validated {policy}");
-        valid.extend(policy["metadata"]["uid"].as_str().filter(|_| status != "False"));
+        // Without `enable-node-selector-labels`, they also ignore a ClusterNetworkPolicy with a peer `nodes`.
+        let has_nodes = policy["spec"]["egress"].to_string().contains(r#""nodes":"#);
+        valid.extend(policy["metadata"]["uid"].as_str().filter(|_| status != "False" && !has_nodes));
     }
     for agent in agents {
         let rules = kubectl.run(&["exec", "-n=kube-system", agent, "--", "sh", "-ec", AGENT_SCRIPT])?;

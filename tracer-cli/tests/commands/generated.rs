@@ -1,8 +1,10 @@
-//! Compares `explain` with the recorded calls of `testing/generator`, which went through the gateways of a real Istio.
+//! Compares `explain` with the recorded calls of `testing/generator`, which went through the gateways of a real Istio
+//! or the policies of a real Cilium.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use tracer_generator::enforcement::{MAX_UNDETERMINED_PERCENT, PolicyCase};
 use tracer_generator::explain::{Explainer, Score};
 use tracer_generator::judge::Grade;
 use tracer_generator::recording::{RecordedCase, Recording};
@@ -48,4 +50,22 @@ fn finds_the_gateway_of_a_url() {
 fn explains_the_generated_calls_of_ambient_mode() {
     let score = compare_recording(AMBIENT, RecordedCase::clone);
     assert!(score.calls() >= 300 && score.has_few_gaps(), "{score}");
+}
+
+#[test]
+fn denies_the_calls_that_cilium_denied() {
+    for file in ["policies-without-kube-proxy.json.gz"] {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/data/generated").join(file);
+        let recording = Recording::<PolicyCase>::read(&path).unwrap();
+        let explainer = Explainer { program: env!("CARGO_BIN_EXE_mesh-tracer").into(), world: &recording.world };
+        let mut score = Score::default();
+        for case in &recording.cases {
+            let grades = case.grade(&explainer).unwrap();
+            score.add(&grades);
+            let wrong: Vec<_> = grades.iter().filter(|grade| matches!(grade, Grade::Disagrees(_))).collect();
+            assert!(wrong.is_empty(), "{file}, seed {}: {wrong:#?}", case.seed);
+        }
+        assert!(score.agreements >= 500, "{file}: {score}");
+        assert!(score.gaps * 100 <= score.calls() * MAX_UNDETERMINED_PERCENT, "{file}: {score}");
+    }
 }

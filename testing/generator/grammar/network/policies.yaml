@@ -143,7 +143,8 @@ cluster-policy:
             $one:
             - {action: $action, protocols: $protocols, to: {$times: [1, 2], $do: $cluster-peer}}
             - {action: $action, protocols: $protocols, to: [$cluster-peer]}
-            - {action: $action, protocols: {40%: [$numbered-protocol]}, to: [{networks: [$cidr]}]}
+            - {action: $action, protocols: {40%: [$numbered-protocol]}, to: [{$one: [{networks: [$cidr]}, {nodes: $node-selector}]}]}
+node-selector: {$one: [{}, {matchLabels: {kubernetes.io/hostname: node1}}]}
 action: {$one: [Accept, Deny, Deny, Pass]}
 cluster-peer: {$one: [{namespaces: $namespace-selector}, {pods: $namespaced-pods}]}
 protocols: {50%: {$times: [1, 2], $do: {$one: [$numbered-protocol, $numbered-protocol, {destinationNamedPort: $port-name}]}}}
