@@ -2,7 +2,7 @@
 
 use crate::mesh::facts::{Kind, NetworkPolicy, PolicyDirection, PolicyTier, RuleAction};
 use crate::mesh::index::Index;
-use crate::mesh::network_policy::follows_network_policies;
+use crate::mesh::network_policy::{follows_network_policies, is_baseline_of_cilium};
 use crate::net::Name;
 use std::collections::BTreeSet;
 
@@ -32,7 +32,9 @@ impl OtherPolicies {
                 {
                     found.overridden.insert(name(policy));
                 }
-                if has(RuleAction::Allow) && policy.terms.tier != PolicyTier::Baseline {
+                let is_reached = policy.terms.tier != PolicyTier::Baseline
+                    || index.cilium().is_some() && is_baseline_of_cilium(index, policy);
+                if has(RuleAction::Allow) && is_reached {
                     found.admitting.insert(name(policy));
                 }
             }

@@ -9,7 +9,7 @@ mod inspection;
 mod lifelines;
 mod matching;
 
-pub(crate) use decide::{find_enforcement, follows_network_policies, sort_by_rank};
+pub(crate) use decide::{find_enforcement, follows_network_policies, is_baseline_of_cilium, sort_by_rank};
 pub use inspection::WireInspection;
 pub(crate) use inspection::describe_dns_filter;
 pub use lifelines::{
@@ -257,7 +257,15 @@ impl SideCheck<'_> {
         match &self.decision {
             SideDecision::Doubtful(PolicyDoubt::PartialPolicy(kind, _)) => *kind != Kind::NetworkPolicy,
             decision => {
-                matches!(decision, SideDecision::Doubtful(PolicyDoubt::Unsimulated(_) | PolicyDoubt::UnknownTier(_)))
+                matches!(
+                    decision,
+                    SideDecision::Doubtful(
+                        PolicyDoubt::Unsimulated(_)
+                            | PolicyDoubt::UnknownTier(_)
+                            | PolicyDoubt::CiliumDiffers(_)
+                            | PolicyDoubt::HiddenLabel(_)
+                    )
+                )
             }
         }
     }

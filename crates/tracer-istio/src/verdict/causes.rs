@@ -303,11 +303,11 @@ pub(super) const CAUSE_TEXTS: &[(&[Reason], Cause, VerdictText)] = cause_texts! 
         "The node's conntrack table was full, so the kernel dropped the first packet of a new connection."
         "Raise `net.netfilter.nf_conntrack_max` on the node (kube-proxy's `conntrack.maxPerCore`), or reuse connections instead of opening one per request.",
     NetworkPolicyDenied / PolicyEgress:
-        "NetworkPolicies isolate the client, or a waypoint on the way, for egress and none of their rules admits this connection, so the network plugin drops it."
-        "If the call is intended, add an egress rule for the destination and the port that is on the wire: the target port, or 15008 in ambient mode." Admitted,
+        "The egress policies of the client, or of a waypoint on the way, do not admit this connection, so the network plugin drops it."
+        "If the call is intended, narrow any rule that denies it, or else add an egress rule for the destination and the port that is on the wire: the target port, or 15008 in ambient mode." Admitted,
     NetworkPolicyDenied / PolicyIngress:
-        "NetworkPolicies isolate the destination, or its waypoint, for ingress and none of their rules admits this connection, so the network plugin drops it."
-        "If the call is intended, add an ingress rule for the client and the port that is on the wire: the target port, or 15008 in ambient mode." Admitted,
+        "The ingress policies of the destination, or of its waypoint, do not admit this connection, so the network plugin drops it."
+        "If the call is intended, narrow any rule that denies it, or else add an ingress rule for the client and the port that is on the wire: the target port, or 15008 in ambient mode." Admitted,
     NetworkPolicyDenied / PolicyHttpRule:
         "A policy of Cilium has HTTP rules for this port, so Cilium's own proxy reads the connection, and refuses TLS, other protocols and each request that no rule admits."
         "Between pods of the mesh, move the HTTP rules into an AuthorizationPolicy and keep only the port in Cilium's policy; for a client outside the mesh, add a rule for its request.",

@@ -440,8 +440,8 @@ reasons! {
         log "As for `timed-out`: the proxy only notices that there is no answer.",
         confirm ["kubectl get networkpolicy -A", "nft list ruleset   # in the pod and on its node", "nstat -az | grep -i drop"];
     NetworkPolicyDenied = "network-policy-denied": Rejected, Configuration, Predicted, alerts [Rejected, Dropped], traits [Filter]
-        "NetworkPolicies isolate one of the pods and none of their rules admits this connection, so the network plugin drops it."
-        "If the call is intended, add a NetworkPolicy that admits it on the port that is on the wire: the target port, or 15008 in ambient mode."
+        "The network policies of one of the pods do not admit this connection, so the network plugin drops it."
+        "If the call is intended, narrow any rule that denies it, or else add a NetworkPolicy that admits it on the port that is on the wire: the target port, or 15008 in ambient mode."
         log "As for `timed-out`: the proxy only notices that there is no answer. ztunnel logs `connection timed out, maybe a NetworkPolicy is blocking HBONE port 15008`.",
         confirm ["kubectl get networkpolicy -A", "kubectl get pods -A --show-labels", "kubectl get namespaces --show-labels"], fix Admitted;
     StalePodIp = "stale-pod-ip": Rejected, Runtime, Observed, alerts [Unanswered], traits [DepartedPod, OutsideIstio]

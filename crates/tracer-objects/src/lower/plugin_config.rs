@@ -92,6 +92,7 @@ fn read_enforcement(key: &ObjectKey, data: &PluginValues, values: &mut ValuePars
         cluster: to_name(Some(data.get("cluster-name")).filter(|name| !name.is_empty()).unwrap_or("default")),
         ignored_kinds,
         default_deny,
+        selects_nodes: read("enable-node-selector-labels") == Some(true),
         ranges_match_pods: data.get("policy-cidr-match-mode").contains("pods"),
         ranges_match_nodes: data.get("policy-cidr-match-mode").contains("nodes"),
         guards_own_node: data.get("allow-localhost") == "policy",

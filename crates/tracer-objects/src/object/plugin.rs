@@ -57,7 +57,7 @@ const MAX_DEPTH: usize = 20;
 pub struct PluginValues(BTreeMap<String, String>);
 
 impl PluginValues {
-    const KEPT: [&str; 21] = [
+    const KEPT: [&str; 22] = [
         "allow-localhost",
         "bpf-lb-sock",
         "bpf-lb-sock-hostns-only",
@@ -73,6 +73,7 @@ impl PluginValues {
         "enable-host-legacy-routing",
         "enable-k8s-cluster-network-policy",
         "enable-k8s-networkpolicy",
+        "enable-node-selector-labels",
         "enable-policy",
         "kube-proxy-replacement",
         "labels",

@@ -7,8 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use tracer_api::{Coverage, Gap};
 use tracer_istio::gap::GapKind;
 use tracer_istio::impact::EffectDoubt;
+use tracer_istio::mesh::facts::Kind;
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Name;
+use tracer_istio::verdict::Cause;
 use tracer_objects::derive::Assumptions;
 
 /// What the facts lack before the change.
@@ -45,6 +47,20 @@ impl FactsLimits {
             input,
             assumed: assumed.summarize(),
         }
+    }
+
+    /// Adds a gap if a network plugin has translated a connection, and the facts lack the settings of every plugin.
+    pub(super) fn with_translations(mut self, index: &Index, mut causes: impl Iterator<Item = Option<Cause>>) -> Self {
+        if Kind::PLUGIN_SETTINGS.iter().all(|kind| index.keys(*kind).is_empty())
+            && causes.any(|cause| cause == Some(Cause::SocketLoadBalancing))
+        {
+            let gap = Gap::new(
+                GapKind::NetworkPlugin,
+                "a network plugin has translated calls in connect(), but the facts lack its settings",
+            );
+            self.unread.push(gap.with_remedy("add ConfigMap cilium-config or FelixConfiguration default to the facts"));
+        }
+        self
     }
 
     /// Starts the coverage of a question about the calls of the namespaces that `bears` accepts.

@@ -194,10 +194,17 @@ fn a_new_render_is_compared_in_the_parts_that_no_call_touches() {
         object("networking.k8s.io/v1", "NetworkPolicy", "in", &format!("{{ingress: [{{ports: [{ports}]}}]}}"))
             + &calico("GlobalNetworkPolicy", "last", "ingress: [{action: Deny}]")
     };
+    let above_baseline = |apps| {
+        let from = format!("{{podSelector: {{matchExpressions: [{{key: app, operator: In, values: [{apps}]}}]}}}}");
+        let all = "{subject: {namespaces: {}}, ingress: [{action: Allow, from: [{namespaces: {}}]}]}";
+        object("networking.k8s.io/v1", "NetworkPolicy", "in", &format!("{{ingress: [{{from: [{from}]}}]}}"))
+            + &object("policy.networking.k8s.io/v1alpha1", "BaselineAdminNetworkPolicy", "default", all)
+    };
     let of_nodes = object("cilium.io/v2", "CiliumClusterwideNetworkPolicy", "n", "{nodeSelector: {}, ingress: [{}]}");
     for (old, new, status) in [
         (names("{matchName: a.example}"), names("{matchName: b.example}"), 1),
         (names("{matchName: a.example}"), names("{matchName: b.example}, {matchName: a.example}"), 0),
+        (above_baseline("cart, audit"), above_baseline("cart"), 1),
         (tier("Pass"), tier("Deny"), 1),
         (ports("{port: 8080}"), ports("{port: 8080}, {port: 9090}"), 0),
         (String::new(), of_nodes.clone(), 1),
@@ -218,6 +225,7 @@ fn an_uncertain_rule_hides_no_cut_from_dns() {
     let to_web = "{action: Allow, protocol: TCP, destination: {ports: [8080, 15012]}}";
     for peer in [
         "nets: [203.0.113.0/24]",
+        "nets: [10.20.0.0/16]",
         "namespaceSelector: global()",
         "serviceAccounts: {selector: has(a)}, namespaceSelector: all()",
     ] {

@@ -106,3 +106,26 @@ fn names_the_policies_of_a_plugin_that_the_proposal_can_override() {
         assert!(answer["warnings"].to_string().contains("CiliumNetworkPolicy data/reads"), "{text}");
     }
 }
+
+#[test]
+fn a_translated_call_is_a_gap_if_the_facts_lack_the_plugin() {
+    let (_, journal) = run_program(&["observe", "--all", "--tape", TAPE, "-o", "json"], "");
+    let mut records = journal.lines().map(|line| serde_json::from_str::<Value>(line).expect("a record"));
+    let mut record = records.find(|own| own["reporter"] == "source" && own["reason"] == "passthrough").expect("a call");
+    for cause in [record["cause"].clone(), json!("socket-load-balancing")] {
+        record["cause"] = cause;
+        let args = [
+            "impact",
+            "--network-policies",
+            "data",
+            "--journal",
+            "-",
+            "--facts",
+            "testing/lab/meshes/basic/cluster.yaml",
+            "-o",
+            "json",
+        ];
+        let (_, text) = run_program(&args, &format!("{record}\n"));
+        assert_eq!(text.contains("the facts lack its settings"), record["cause"] == "socket-load-balancing", "{text}");
+    }
+}

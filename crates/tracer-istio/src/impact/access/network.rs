@@ -65,8 +65,10 @@ fn may_deny_more(old: &[&NetworkPolicy], new: &[&NetworkPolicy], direction: Poli
         .map(|all| all.iter().map(|own| ((own.terms.kind, &own.key, own.terms.spec), *own)).collect::<HashMap<_, _>>());
     let is_in_own_tier = |policy: &NetworkPolicy| matches!(policy.terms.tier, PolicyTier::Named(_));
     let has_special = |policy: &NetworkPolicy| list_rules(policy, direction).iter().any(is_special);
-    let has_order =
-        new.iter().any(|policy| !policy.terms.is_of_cilium() && (is_in_own_tier(policy) || has_special(policy)));
+    let has_order = old.iter().any(|policy| policy.terms.tier == PolicyTier::Admin && !has_special(policy))
+        || new.iter().any(|policy| {
+            !policy.terms.is_of_cilium() && (policy.terms.tier != PolicyTier::Default || has_special(policy))
+        });
     let is_as_wide = |was: &NetworkPolicy, is: &NetworkPolicy| {
         let (narrow, wide) = (list_rules(was, direction), list_rules(is, direction));
         (&was.terms.tier, was.terms.order, was.is_partial) == (&is.terms.tier, is.terms.order, is.is_partial)

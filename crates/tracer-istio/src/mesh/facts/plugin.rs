@@ -49,6 +49,8 @@ pub struct CiliumEnforcement {
     /// Whether ranges of addresses match pods.
     pub ranges_match_pods: bool,
     pub ranges_match_nodes: bool,
+    /// Whether a policy may select nodes by their labels.
+    pub selects_nodes: bool,
     /// Whether a pod's own node needs a rule.
     pub guards_own_node: bool,
     /// The key `labels` may hide a label from policies if its name contains one of these texts.

@@ -20,6 +20,8 @@ pub struct PolicyTerms {
     pub subject: Box<[PeerCondition]>,
     /// A hash of the spec of a plugin's policy. It shows a change of the parts that are not simulated.
     pub digest: u32,
+    /// Whether a rule has the peer `nodes`.
+    pub names_nodes: bool,
 }
 
 /// A group of policies that decides a connection, or passes it to the next group.
@@ -137,7 +139,17 @@ impl PolicyTerms {
     /// Returns the terms of a NetworkPolicy for this kind. Calico gives each NetworkPolicy the order 1000.
     pub fn of_kind(kind: Kind) -> Self {
         let (tier, order) = (PolicyTier::Default, PolicyOrder::new(1000.0));
-        Self { kind, spec: None, tier, order, isolates: [true; 2], unlisted: None, subject: Box::default(), digest: 0 }
+        Self {
+            kind,
+            spec: None,
+            tier,
+            order,
+            isolates: [true; 2],
+            unlisted: None,
+            subject: Box::default(),
+            digest: 0,
+            names_nodes: false,
+        }
     }
 
     pub fn is_isolating(&self, direction: PolicyDirection) -> bool {

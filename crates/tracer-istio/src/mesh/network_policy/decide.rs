@@ -50,6 +50,12 @@ pub(crate) fn follows_network_policies(index: &Index, policy: &NetworkPolicy) ->
         && rank(&policy.terms).is_none_or(|own| Some(own) >= rank(&PolicyTerms::of_kind(Kind::NetworkPolicy)))
 }
 
+/// Returns whether Cilium, if it runs, applies a policy of the last tier. It denies by default only after that tier.
+pub(crate) fn is_baseline_of_cilium(index: &Index, policy: &NetworkPolicy) -> bool {
+    (policy.terms.kind, &policy.terms.tier) == (Kind::ClusterNetworkPolicy, &PolicyTier::Baseline)
+        && !find_enforcement(index, policy).1
+}
+
 /// Sorts policies into the order in which they decide. An unknown tier comes first, because it may.
 pub(crate) fn sort_by_rank(index: &Index, policies: &mut [&NetworkPolicy]) {
     policies.sort_unstable_by(|one, other| {
@@ -81,13 +87,19 @@ pub(super) fn check_side<'a>(
     let view = SideView::new(index, connection, direction, probe.as_ref(), &side.policies);
     let mut ends = PolicyEnds::default();
     let tiers = || side.policies.chunk_by(|one, other| one.terms.tier == other.terms.tier);
-    // Cilium denies by default only after its last tier (`computePolicyEnforcementAndRules`).
     let is_late = |tier: &[&NetworkPolicy]| {
         tier[0].terms.tier == PolicyTier::Default
-            && side.policies.iter().any(|policy| policy.terms.kind == Kind::ClusterNetworkPolicy)
-            && index.cilium().is_some_and(|own| !own.ignored_kinds.contains(&Kind::ClusterNetworkPolicy))
+            && view.is_cilium
+            && side.policies.iter().any(|policy| is_baseline_of_cilium(index, policy))
     };
-    if tiers().all(|tier| ends.pass_tier(&view, pod, tier, is_late(tier)))
+    let pass_tier = |tier: &[&'a NetworkPolicy]| {
+        let goes_on = ends.pass_tier(&view, pod, tier, is_late(tier));
+        if goes_on && is_late(tier) && index.cilium().is_none() && ends.deny_by_default(&view, pod, tier) {
+            ends.doubt.get_or_insert(PolicyDoubt::CiliumDiffers("apply the tier Baseline to an isolated pod"));
+        }
+        goes_on
+    };
+    if tiers().all(pass_tier)
         && tiers().filter(|tier| is_late(tier)).all(|tier| !ends.deny_by_default(&view, pod, tier))
     {
         ends.admission.get_or_insert(SideDecision::NotIsolated);
@@ -203,7 +215,7 @@ impl<'a> PolicyEnds<'a> {
     /// Notes that Cilium can turn a Pass of the last tier into the default denial of an isolated pod, even if an earlier
     /// tier admits the connection.
     fn doubt_last_pass(&mut self, view: &SideView<'_>, policies: &[&'a NetworkPolicy]) {
-        let last = policies.iter().filter(|policy| view.is_cilium && policy.terms.tier == PolicyTier::Baseline);
+        let last = policies.iter().filter(|policy| view.is_cilium && is_baseline_of_cilium(view.index, policy));
         let mut rules = last.flat_map(|policy| PolicyRule::list(policy, view.direction));
         if let Some(pass) =
             rules.find(|own| own.rule.terms.action == RuleAction::Pass && view.match_rule(*own) != RuleMatch::No)

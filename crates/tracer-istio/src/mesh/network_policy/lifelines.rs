@@ -161,16 +161,16 @@ pub fn describe_closed_dns_cache(client: &impl fmt::Display) -> String {
     )
 }
 
+/// Without egress policies, only the policies of istiod's namespace are worth a search for the servers.
+fn is_guarded(index: &Index, pod: &Pod, lifeline: Lifeline) -> bool {
+    !index.selecting_policies(pod, PolicyDirection::Egress).is_empty()
+        || lifeline == Lifeline::Istiod && index.has_policies_for(&index.revision_of(pod).istiod.key.namespace)
+}
+
 /// Returns the lifelines of a pod that NetworkPolicies surely deny.
 pub fn find_cut_lifelines(index: &Index, pod: &Arc<Pod>) -> Vec<CutLifeline> {
-    let is_isolated = !index.selecting_policies(pod, PolicyDirection::Egress).is_empty();
     let find = |lifeline| {
-        // Without egress policies, only the policies of istiod's namespace are worth a search for the servers.
-        let istiod_namespace = &index.revision_of(pod).istiod.key.namespace;
-        let is_guarded = || lifeline == Lifeline::Istiod && index.has_policies_for(istiod_namespace);
-        if !is_isolated && !is_guarded() {
-            return None;
-        }
+        is_guarded(index, pod, lifeline).then_some(())?;
         let mut checks = find_lifelines(index, pod, lifeline)
             .into_iter()
             .map(|connection| connection.check(index).with_payload(false));
@@ -187,7 +187,10 @@ pub fn find_cut_lifelines(index: &Index, pod: &Arc<Pod>) -> Vec<CutLifeline> {
 
 /// Returns a sentence if the pod has this lifeline only by a rule that is not simulated.
 pub(crate) fn describe_lifeline_doubt(index: &Index, pod: &Arc<Pod>, lifeline: Lifeline) -> Option<String> {
-    Kind::PLUGIN_POLICIES.iter().find(|kind| index.count_objects(**kind) > 0)?;
+    Kind::PLUGIN_POLICIES
+        .iter()
+        .find(|kind| index.count_objects(**kind) > 0)
+        .filter(|_| is_guarded(index, pod, lifeline))?;
     let connections = find_lifelines(index, pod, lifeline);
     if lifeline == Lifeline::Istiod && !connections.is_empty() {
         let host = index.domain().service_host(&index.revision_of(pod).istiod.key);

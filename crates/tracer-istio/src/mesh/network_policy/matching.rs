@@ -78,6 +78,9 @@ pub(super) fn match_subject(index: &Index, policy: &NetworkPolicy, pod: &Pod) ->
         // A second plugin may enforce the kinds of Kubernetes.
         (true, false) => RuleMatch::Maybe(PolicyDoubt::IgnoredKind(terms.kind)),
         (false, false) if cilium.is_none() => RuleMatch::Yes,
+        _ if terms.names_nodes && cilium.is_some_and(|own| !own.selects_nodes) => {
+            RuleMatch::Maybe(PolicyDoubt::CiliumDiffers("refuse all rules for one peer `nodes`"))
+        }
         (false, _) => doubt_hidden_labels(index, &policy.pods),
     };
     terms.subject.iter().fold(enforced, |all, one| all.and(|| match_identity(index, one, pod)))
@@ -230,12 +233,17 @@ impl<'v> SideView<'v> {
                 self.match_endpoint(service, end, std::ptr::eq(end, &raw const self.connection.to))
             }
             (_, WireEnd::Pod(pod, _)) if !pod.host_network => {
-                match_label(self.index, test, &pod.key.namespace, Some(pod)).and(|| match test {
-                    PeerCondition::Label(LabelOwner::Pod, label) if self.is_cilium => {
-                        doubt_hidden_label(self.index, &label.key)
+                let matched = match_label(self.index, test, &pod.key.namespace, Some(pod));
+                match test {
+                    PeerCondition::Label(LabelOwner::Pod, label)
+                        if self.is_cilium && matched != label.accepts(None).into() =>
+                    {
+                        Some(doubt_hidden_label(self.index, &label.key))
+                            .filter(|own| *own != RuleMatch::Yes)
+                            .unwrap_or(matched)
                     }
-                    _ => RuleMatch::Yes,
-                })
+                    _ => matched,
+                }
             }
             (_, WireEnd::Unknown { namespace: Some(name), .. }) => match_label(self.index, test, name, None),
             (_, WireEnd::Unknown { .. }) => UNKNOWN_PEER,
@@ -248,7 +256,7 @@ impl<'v> SideView<'v> {
             (PeerClass::AnyForCilium, ..) => {
                 RuleMatch::from(self.is_cilium).and(|| match self.match_class(PeerClass::Pod, end) {
                     RuleMatch::No => RuleMatch::Yes,
-                    _ => RuleMatch::Maybe(PolicyDoubt::CiliumDiffers("match any peer with only negative conditions")),
+                    _ => RuleMatch::Maybe(PolicyDoubt::CiliumDiffers("match more pods than a rule names")),
                 })
             }
             (PeerClass::Ipv4, ..) => end.ip().or(self.subject().ip()).map_or(UNKNOWN_PEER, |ip| ip.is_ipv4().into()),
@@ -275,9 +283,13 @@ impl<'v> SideView<'v> {
             (Some(cilium), None) if cilium.ranges_match_pods => RuleMatch::Yes,
             (_, None) => self.match_class(PeerClass::World, end),
         };
+        let is_pod = || self.match_class(PeerClass::Pod, end) == RuleMatch::Yes;
         has_address.and(|| match end.ip().filter(|ip| is_real(*ip)) {
             Some(ip) => range.contains(&ip).into(),
-            None if self.match_class(PeerClass::Pod, end) == RuleMatch::Yes && !can_have_pods(range) => RuleMatch::No,
+            None if is_pod() && !can_have_pods(range) => RuleMatch::No,
+            None if range.prefix_len() > 0 && is_pod() => {
+                RuleMatch::Maybe(PolicyDoubt::Unsimulated("the pod's address".into()))
+            }
             None if range.prefix_len() > 0 => UNKNOWN_PEER,
             None if range.addr().is_ipv4() => self.match_class(PeerClass::Ipv4, end),
             None => self.match_class(PeerClass::Ipv4, end).negate(),

@@ -13,6 +13,7 @@ const ACTIONS: [(&str, RuleAction); 4] = [
     ("Deny", RuleAction::Deny),
     ("Pass", RuleAction::Pass),
 ];
+const PEER_FIELDS: [&str; 5] = ["namespaces", "pods", "nodes", "networks", "domainNames"];
 const PROTOCOLS: [(&str, Transport); 4] =
     [("", Transport::Tcp), ("TCP", Transport::Tcp), ("UDP", Transport::Udp), ("SCTP", Transport::Sctp)];
 
@@ -30,7 +31,31 @@ pub(super) fn lower_spec(spec: &SpecValue<'_>, policy: &mut NetworkPolicy) {
     let [namespaces, pods] = subject.fields(["namespaces", "pods"]);
     set_subject(policy, subject.require(read_pods(&namespaces, &pods), "selects nothing").unwrap_or_default());
     policy.ingress = Some(ingress.items().map(|rule| lower_rule(&rule, "from")).collect());
-    policy.egress = egress.has_items().then(|| egress.items().map(|rule| lower_rule(&rule, "to")).collect());
+    for (rule, position) in egress.items().zip(0..=u16::MAX) {
+        let [_, _, peers, ..] = rule.fields(rule_fields("to"));
+        let mut has_names = false;
+        for peer in peers.items() {
+            let [_, _, nodes, _, names] = peer.fields(PEER_FIELDS);
+            policy.terms.names_nodes |= nodes.is_set();
+            has_names |= names.is_set();
+        }
+        for mut lowered in has_names.then(admit_lookups).into_iter().chain([lower_rule(&rule, "to")]) {
+            lowered.terms.position = Some(position);
+            policy.egress.get_or_insert_default().push(lowered);
+        }
+    }
+}
+
+/// For `domainNames`, Cilium adds a rule that admits the look-ups of these names. It is an uncertain one here.
+fn admit_lookups() -> NetworkRule {
+    let peer = PeerCondition::All([PeerClass::Pod, PeerClass::AnyForCilium].map(PeerCondition::Is).into());
+    let ports = [Transport::Udp, Transport::Tcp]
+        .map(|transport| NetworkPort { transport, ports: PortSelection::Range(53, 53) });
+    NetworkRule { peers: vec![NetworkPeer::Matching(peer)], ports: ports.into(), ..NetworkRule::default() }
+}
+
+fn rule_fields(side: &str) -> [&str; 5] {
+    ["name", "action", side, "ports", "protocols"]
 }
 
 fn read_pods(namespaces: &SpecValue<'_>, pods: &SpecValue<'_>) -> Option<Vec<PeerCondition>> {
@@ -45,7 +70,7 @@ fn read_pods(namespaces: &SpecValue<'_>, pods: &SpecValue<'_>) -> Option<Vec<Pee
 }
 
 fn lower_rule(rule: &SpecValue<'_>, side: &str) -> NetworkRule {
-    let [_, action, peers, ports, protocols] = rule.fields(["name", "action", side, "ports", "protocols"]);
+    let [_, action, peers, ports, protocols] = rule.fields(rule_fields(side));
     let terms = RuleTerms { action: action.choose(&ACTIONS).unwrap_or_default(), ..RuleTerms::default() };
     let mut lowered = NetworkRule { terms, ..NetworkRule::default() };
     peers.require(peers.items().next(), "has no peer");
@@ -59,8 +84,7 @@ fn lower_rule(rule: &SpecValue<'_>, side: &str) -> NetworkRule {
 }
 
 fn add_peers(peer: &SpecValue<'_>, peers: &mut Vec<NetworkPeer>) {
-    let [namespaces, pods, nodes, networks, names] =
-        peer.fields(["namespaces", "pods", "nodes", "networks", "domainNames"]);
+    let [namespaces, pods, nodes, networks, names] = peer.fields(PEER_FIELDS);
     let earlier = peers.len();
     peers.extend(read_pods(&namespaces, &pods).map(|conditions| select_pods(conditions, None)));
     let mut add = |condition| peers.push(NetworkPeer::Matching(condition));

@@ -238,3 +238,39 @@ fn a_patch_adds_a_missing_rule_and_overrides_no_denial() {
         assert!(answer["patch"].is_null() && answer["remedy"].to_string().contains("narrow ingress[0]"), "{answer}");
     }
 }
+
+#[test]
+fn cilium_reads_a_cluster_policy_in_its_own_way() {
+    let (open, closed) = (policy("shop/open", "ingress: [{}]"), policy("shop/closed", DENY_INGRESS));
+    let enabled = |more| config(&format!("enable-k8s-cluster-network-policy: 'true', {more}"));
+    let last = |action| admin("ClusterNetworkPolicy", "a", "tier: Baseline, priority: 1", &format!("action: {action}"));
+    let rank = "tier: Admin, priority: 1, egress: [{action: Accept, to: [{nodes: {}}]}]";
+    let with_nodes = admin("ClusterNetworkPolicy", "a", rank, "action: Accept") + &closed;
+    for (objects, expected) in [
+        (last("Accept") + &closed, Denies("shop/closed")),
+        (last("Accept") + &closed + &config(""), Denies("shop/closed")),
+        (last("Accept") + &closed + &enabled(""), Admits),
+        (last("Accept") + &cilium("ingress: [{}]"), Open("isolated pod")),
+        (last("Pass") + &open + &enabled(""), Open("Baseline passes")),
+        (last("Pass") + &open + &config(""), Admits),
+        (enabled("") + &with_nodes, Open("refuse all rules")),
+        (enabled("enable-node-selector-labels: 'true'") + &with_nodes, Admits),
+    ] {
+        check(&objects, WEB, DB, expected);
+    }
+    let rank = "tier: Admin, priority: 1, egress: [{action: Accept, to: [{domainNames: [a.example]}]}]";
+    let names =
+        admin("ClusterNetworkPolicy", "a", rank, "action: Accept") + &policy("shop/out", "policyTypes: [Egress]");
+    check(&names, WEB, "10.0.1.4:53", Denies("shop/out"));
+    check(&(names + &enabled("")), WEB, "10.0.1.4:53", Open("more pods"));
+}
+
+#[test]
+fn a_negative_condition_on_a_hidden_label_may_match() {
+    for (key, expected) in [("pod-template-hash", Open("pod-template-hash")), ("app", Admits)] {
+        let account = "matchLabels: {io.cilium.k8s.policy.serviceaccount: auditor}";
+        let peer = format!("{{{account}, matchExpressions: [{{key: {key}, operator: DoesNotExist}}]}}");
+        let rules = format!("ingress: [{{fromEntities: [all]}}], ingressDeny: [{{fromEndpoints: [{peer}]}}]");
+        check(&cilium(&rules), "shop/audit", DB, expected);
+    }
+}
