@@ -6,6 +6,7 @@
 
 mod api;
 mod etcd;
+mod istiod;
 mod fault_proxy;
 mod shared_server;
 mod simulated_fleet;
@@ -34,6 +35,7 @@ use crate::run;
 pub use api::{ApiClient, parse_objects, read_istio_crds};
 pub use etcd::Etcd;
 pub use fault_proxy::{Fault, FaultProxy};
+pub use istiod::{Istiod, XdsClient};
 pub use simulated_fleet::{RequestLog, SimulatedDaemons, SimulatedFleet};
 pub use synthetic_cluster::SyntheticCluster;
 

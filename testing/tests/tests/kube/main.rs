@@ -5,6 +5,7 @@
 
 mod access;
 mod chart;
+mod clusters;
 mod control_planes;
 mod daemon;
 mod events;
