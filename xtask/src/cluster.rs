@@ -265,14 +265,15 @@ pub(crate) fn run_cilium_tests(workspace: &Workspace) -> Result<Tally> {
     setup::ensure(workspace, &[Part::MeshPrograms, Part::Bpftool])?;
     let machine = confinement::MachineState::read()?;
     let mut total = Tally::default();
-    for network in NetworkArgs::CILIUM_MODES {
+    // Each step needs a new cluster: `test` leaves Services behind, and `cilium` replaces the daemons that saw a pod end.
+    for (network, step) in NetworkArgs::CILIUM_MODES.into_iter().flat_map(|mode| [(mode, "test"), (mode, "cilium")]) {
         let result = test_on_new_cluster(workspace, 2, network, ClusterContent::MeshAndWorkloads, |kubeconfig| {
-            let mut tally = Tally::default();
-            // `test` needs the pods of all records, and `cilium` replaces some. Generated policies cut off istiod.
-            for step in ["test", "cilium"] {
-                tally += test_programs::run_and_count(istio_tests(workspace)?.arg(step).arg(kubeconfig), Tally::parse)?;
+            let mut tally =
+                test_programs::run_and_count(istio_tests(workspace)?.arg(step).arg(kubeconfig), Tally::parse)?;
+            // Generated policies come last, because they cut the mesh off from istiod.
+            if step == "cilium" {
+                tally += run_policy_tests(workspace, &ScenarioArgs::on_cluster(kubeconfig, &["--cases=20"]))?;
             }
-            tally += run_policy_tests(workspace, &ScenarioArgs::on_cluster(kubeconfig, &["--cases=20"]))?;
             tally.run_item("Cilium has not changed this machine", || {
                 machine.check_untouched(network.has_socket_balancing()).map(|()| String::new())
             });
