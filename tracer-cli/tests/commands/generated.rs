@@ -54,18 +54,17 @@ fn explains_the_generated_calls_of_ambient_mode() {
 
 #[test]
 fn denies_the_calls_that_cilium_denied() {
-    for file in ["policies-without-kube-proxy.json.gz"] {
-        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/data/generated").join(file);
-        let recording = Recording::<PolicyCase>::read(&path).unwrap();
-        let explainer = Explainer { program: env!("CARGO_BIN_EXE_mesh-tracer").into(), world: &recording.world };
-        let mut score = Score::default();
-        for case in &recording.cases {
-            let grades = case.grade(&explainer).unwrap();
-            score.add(&grades);
-            let wrong: Vec<_> = grades.iter().filter(|grade| matches!(grade, Grade::Disagrees(_))).collect();
-            assert!(wrong.is_empty(), "{file}, seed {}: {wrong:#?}", case.seed);
-        }
-        assert!(score.agreements >= 500, "{file}: {score}");
-        assert!(score.gaps * 100 <= score.calls() * MAX_UNDETERMINED_PERCENT, "{file}: {score}");
+    let file = "policies-without-kube-proxy.json.gz";
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/data/generated").join(file);
+    let recording = Recording::<PolicyCase>::read(&path).unwrap();
+    let explainer = Explainer { program: env!("CARGO_BIN_EXE_mesh-tracer").into(), world: &recording.world };
+    let mut score = Score::default();
+    for case in &recording.cases {
+        let grades = case.grade(&explainer).unwrap();
+        score.add(&grades);
+        let wrong: Vec<_> = grades.iter().filter(|grade| matches!(grade, Grade::Disagrees(_))).collect();
+        assert!(wrong.is_empty(), "{file}, seed {}: {wrong:#?}", case.seed);
     }
+    assert!(score.agreements >= 500, "{file}: {score}");
+    assert!(score.gaps * 100 <= score.calls() * MAX_UNDETERMINED_PERCENT, "{file}: {score}");
 }
