@@ -13,6 +13,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 use serde_json::json;
 
+use crate::architecture::Architecture;
 use crate::oci::{ImageConfig, LayerFormat, pack_image};
 use crate::setup::{self, Part};
 use crate::shell;
@@ -21,56 +22,11 @@ use crate::workspace::{Profile, Workspace};
 /// The image's name, which `manifests/components/local` uses too. The image's tag is the version in `Cargo.toml`.
 pub(crate) const NAME: &str = "localhost/mesh-tracer";
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
-pub(crate) enum Architecture {
-    Amd64,
-    Arm64,
-}
-
 /// The image's PATH.
 const PATH_FOLDER: &str = "/usr/local/bin";
 
 /// The paths that the program contains instead of the real paths of the checkout, cargo's sources and the toolchain.
 const FIXED_PATHS: [&str; 3] = ["/mesh-tracer", "/cargo", "/rust"];
-
-impl Architecture {
-    pub(crate) const HERE: Self = if cfg!(target_arch = "aarch64") { Self::Arm64 } else { Self::Amd64 };
-
-    pub(crate) fn oci_name(self) -> &'static str {
-        match self {
-            Self::Amd64 => "amd64",
-            Self::Arm64 => "arm64",
-        }
-    }
-
-    /// Returns Rust's name for the target.
-    ///
-    /// The targets use glibc instead of musl, because the figures in `docs/performance.md` were measured with glibc's
-    /// allocator. Since version 2.34, glibc needs no shared libraries for DNS lookups, so even the static program can
-    /// resolve names, such as the name of an OpenTelemetry collector.
-    fn rust_target(self) -> &'static str {
-        match self {
-            Self::Amd64 => "x86_64-unknown-linux-gnu",
-            Self::Arm64 => "aarch64-unknown-linux-gnu",
-        }
-    }
-
-    /// Makes `cargo` build for this architecture.
-    pub(crate) fn select_target(self, cargo: &mut Command) {
-        cargo.args(["--target", self.rust_target()]);
-        if self == Self::Arm64 && self != Self::HERE {
-            cargo.env("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", "aarch64-linux-gnu-gcc");
-        }
-    }
-
-    fn required_parts(self) -> Vec<Part> {
-        let mut parts = vec![Part::CargoAuditable];
-        if self != Self::HERE {
-            parts.push(Part::Cross);
-        }
-        parts
-    }
-}
 
 pub(crate) fn archive_path(workspace: &Workspace, architecture: Architecture) -> Result<PathBuf> {
     Ok(workspace.target_folder()?.join("image").join(format!("mesh-tracer-{}.tar", architecture.oci_name())))
@@ -155,7 +111,9 @@ pub(crate) enum Linking {
 /// Builds `mesh-tracer` without symbols. `cargo auditable` embeds a list of the program's crates, for vulnerability
 /// scanners.
 pub(crate) fn build_program(workspace: &Workspace, architecture: Architecture, linking: Linking) -> Result<PathBuf> {
-    setup::ensure(workspace, &architecture.required_parts())?;
+    let mut parts = vec![Part::CargoAuditable];
+    parts.extend((architecture != Architecture::HERE).then_some(Part::Cross));
+    setup::ensure(workspace, &parts)?;
     let target = architecture.rust_target();
     let mut cargo = workspace.cargo(&["auditable", "rustc", "--release", "--locked", "--package", "mesh-tracer"]);
     architecture.select_target(cargo.args(["--bin", "mesh-tracer"]));

@@ -1,5 +1,6 @@
 //! `cargo xtask`: the development tasks of mesh-tracer, from setup to benchmarks.
 
+mod architecture;
 mod bench;
 mod check;
 mod checkout;
@@ -26,9 +27,9 @@ use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Parser, Subcommand};
 use tracer_harness::{processes, shell, workspace};
 
+use crate::architecture::Architecture;
 use crate::bench::BenchTask;
 use crate::cluster::{ClusterContent, ScenarioArgs};
-use crate::image::Architecture;
 use crate::release::ReleaseTarget;
 use crate::setup::{KernelSeries, Part};
 use crate::test::{TestArgs, TestPart};

@@ -6,7 +6,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::image::{self, Architecture};
+use crate::architecture::Architecture;
+use crate::image;
 use crate::oci;
 use crate::setup::{self, Part};
 use crate::shell;

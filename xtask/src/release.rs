@@ -16,7 +16,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
-use crate::image::{self, Architecture};
+use crate::architecture::Architecture;
+use crate::image;
 use crate::oci;
 use crate::processes::{ChildProcess, command_with_death_signal};
 use crate::push;

@@ -29,7 +29,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::image::Architecture;
+use crate::architecture::Architecture;
 use crate::shell;
 use crate::workspace::Workspace;
 pub(crate) use kernel::KernelSeries;

@@ -16,7 +16,7 @@ use std::{fs, thread};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::image::Architecture;
+use crate::architecture::Architecture;
 use crate::release::UNOPTIMIZED;
 use crate::setup::kernel::KernelPackage;
 use crate::setup::{self, KernelSeries, Part};

@@ -14,6 +14,7 @@
 
 mod access;
 mod blame;
+mod applied;
 mod change;
 mod connection;
 mod istiod;

@@ -8,7 +8,8 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use super::{VERSION, clients};
-use crate::image::{self, Architecture, Linking};
+use crate::architecture::Architecture;
+use crate::image::{self, Linking};
 use crate::oci;
 use crate::setup::client_targets::{self, ClientTarget};
 use crate::shell;

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use super::debian::{self, DebianProgram, PrivateApt};
 use super::prebuilt::{self, ENVOY_VERSION};
 use super::{InstallStamp, move_into_place, remove_leftover};
-use crate::image::Architecture;
+use crate::architecture::Architecture;
 use crate::workspace::Workspace;
 
 const QEMU: [DebianProgram; 1] = [DebianProgram { name: "qemu-system-aarch64", package: "qemu-system-arm" }];

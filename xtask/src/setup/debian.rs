@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use super::remove_leftover;
-use crate::image::Architecture;
+use crate::architecture::Architecture;
 use crate::shell;
 use crate::workspace::Workspace;
 

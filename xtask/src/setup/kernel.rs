@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 
 use super::debian::PrivateApt;
 use super::{move_into_place, remove_leftover};
-use crate::image::Architecture;
+use crate::architecture::Architecture;
 use crate::workspace::Workspace;
 
 /// A series of Linux kernels that the tests use.

@@ -7,8 +7,9 @@ use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 
 use super::{nextest, release_image};
+use crate::architecture::Architecture;
 use crate::cluster::ClusterContent;
-use crate::image::{self, Architecture};
+use crate::image;
 use crate::setup::{self, Part};
 use crate::test_programs::{self, Tally};
 use crate::workspace::Workspace;

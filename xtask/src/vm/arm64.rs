@@ -6,8 +6,9 @@ use anyhow::Result;
 
 use super::initramfs::PROGRAM_FOLDER;
 use super::{GuestJob, Machine, fetch_kernels, run_tests};
+use crate::architecture::Architecture;
 use crate::demo;
-use crate::image::{self, Architecture};
+use crate::image;
 use crate::setup::{self, KernelSeries};
 use crate::test_programs::Tally;
 use crate::workspace::Workspace;

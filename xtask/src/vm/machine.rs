@@ -4,7 +4,7 @@
 
 use std::process::Command;
 
-use crate::image::Architecture;
+use crate::architecture::Architecture;
 
 /// The hardware of a guest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]

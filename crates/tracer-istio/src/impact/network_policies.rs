@@ -73,6 +73,9 @@ pub fn find_policy_plan(index: &mut Index, namespace: &Name, calls: &[&Call], as
         for direction in PolicyDirection::ALL {
             builder.add(connection, direction);
         }
+        if let Some(to_node) = connection.before_translation() {
+            builder.add(&to_node, PolicyDirection::Egress);
+        }
     }
     let mut plan = PolicyPlan { silent_workloads: builder.find_silent_workloads(), ..PolicyPlan::default() };
     let policies = builder.take_policies();
@@ -125,8 +128,9 @@ impl PlanBuilder<'_> {
             return;
         };
         let (port, is_ingress) = (connection.port, direction == PolicyDirection::Ingress);
-        let is_probe =
-            is_ingress && !connection.by_node_port && matches!(other, WireEnd::Node(node, _) if *node == pod.node);
+        let is_probe = is_ingress
+            && connection.node_port.is_none()
+            && matches!(other, WireEnd::Node(node, _) if *node == pod.node);
         if is_probe || port == UNKNOWN_PORT || other.pod().is_some_and(|other| other.key == pod.key) {
             return;
         }
@@ -135,7 +139,7 @@ impl PlanBuilder<'_> {
             self.wide_rules.insert(format!("{} {verb} {whom} on port {port}, because {why}", pod.workload.name));
         };
         let (name, peers) = match other {
-            _ if connection.by_node_port || other.node().is_some() => {
+            _ if connection.node_port.is_some() || other.node().is_some() => {
                 widen("every address", "no narrower rule for the traffic of nodes works with all network plugins");
                 (String::new(), Vec::new())
             }

@@ -1,7 +1,7 @@
 //! What a network policy can know about the ends of a call. If the rules of a policy are not read, only a call whose
 //! ends and whose policies stay the same is known to keep its decision.
 
-use super::change::is_managed;
+use super::applied::is_managed;
 use super::hash;
 use crate::mesh::facts::{Labels, Pod, PolicyDirection};
 use crate::mesh::index::Index;

@@ -38,8 +38,8 @@ pub struct WireConnection {
     pub to: WireEnd,
     pub port: u16,
     pub transport: Transport,
-    /// The client called a node port, so the node may replace the client's address with its own.
-    pub by_node_port: bool,
+    /// The node and its port, if the client called a node port. The node may replace the client's address with its own.
+    pub node_port: Option<(Name, Endpoint)>,
 }
 
 /// The client or the server of a [`WireConnection`].
@@ -75,13 +75,13 @@ pub struct SideCheck<'a> {
     pub policies: SelectingPolicies<'a>,
     pub decision: SideDecision<'a>,
     /// The rule behind a denial or a doubt. `None` if the connection only lacks a rule that admits it.
-    pub denying_rule: Option<PolicyRule<'a>>,
+    pub denying_rule: Option<PlacedRule<'a>>,
     pub inspection: Option<WireInspection<'a>>,
 }
 
 /// A rule with its place.
 #[derive(Clone, Copy, PartialEq, Debug)]
-pub struct PolicyRule<'a> {
+pub struct PlacedRule<'a> {
     pub policy: &'a NetworkPolicy,
     pub rule: &'a NetworkRule,
     direction: PolicyDirection,
@@ -91,7 +91,7 @@ pub struct PolicyRule<'a> {
 #[derive(Clone, PartialEq, Debug)]
 pub enum SideDecision<'a> {
     NotIsolated,
-    Admitted(PolicyRule<'a>),
+    Admitted(PlacedRule<'a>),
     /// The pod's own node opens the connection, which needs no rule.
     FromOwnNode,
     Doubtful(PolicyDoubt),
@@ -125,7 +125,7 @@ pub enum PolicyDoubt {
 
 impl WireConnection {
     pub fn tcp(from: WireEnd, to: WireEnd, port: u16) -> Self {
-        Self { from, to, port, transport: Transport::Tcp, by_node_port: false }
+        Self { from, to, port, transport: Transport::Tcp, node_port: None }
     }
 
     /// Returns the connections that a connect to `to` may become: one for each endpoint that kube-proxy may choose.
@@ -138,9 +138,23 @@ impl WireConnection {
         let connections = endpoints.iter().filter(|endpoint| endpoint.ready).map(|endpoint| {
             let server = endpoint.pod.map_or_else(|| index.address_owner(endpoint.ip, as_of), AddressOwner::Pod);
             let connection = Self::tcp(from.clone(), WireEnd::of_address(endpoint.ip, server), endpoint.port);
-            Self { by_node_port: matches!(owner, AddressOwner::Node(_)), ..connection }
+            connection.translated_from(to, owner)
         });
         connections.collect()
+    }
+
+    /// Notes the address that the client called, if it is a node port.
+    pub(crate) fn translated_from(self, called: Endpoint, owner: AddressOwner<'_>) -> Self {
+        match owner {
+            AddressOwner::Node(node) => Self { node_port: Some((node.clone(), called)), ..self },
+            _ => self,
+        }
+    }
+
+    /// Returns the connection to the node port. Beside kube-proxy, Cilium applies the client's policies to this one.
+    pub(crate) fn before_translation(&self) -> Option<Self> {
+        let (node, called) = self.node_port.as_ref()?;
+        Some(Self::tcp(self.from.clone(), WireEnd::Node(node.clone(), called.ip), called.port))
     }
 
     /// Returns the end whose policies decide in this direction, and the end that their rules must match.
@@ -175,7 +189,8 @@ impl WireConnection {
 
     /// Returns the source address that istio-cni gives to this connection, if a node opens it to its own ambient pod.
     pub fn find_probe_address(&self) -> Option<IpAddr> {
-        let pod = self.to.pod().filter(|pod| matches!(*pod.enrolment, Enrolment::Ambient(_)) && !self.by_node_port)?;
+        let pod =
+            self.to.pod().filter(|pod| matches!(*pod.enrolment, Enrolment::Ambient(_)) && self.node_port.is_none())?;
         let is_own = self.from.node().is_some_and(|node| *node == pod.node && !node.is_empty())
             || self.from.ip().is_some_and(|ip| PROBE_ADDRESSES.contains(&ip));
         is_own.then(|| PROBE_ADDRESSES[usize::from(self.to.ip().is_some_and(|ip| ip.is_ipv6()))])
@@ -285,7 +300,7 @@ impl SideCheck<'_> {
     }
 }
 
-impl<'a> PolicyRule<'a> {
+impl<'a> PlacedRule<'a> {
     fn list(policy: &'a NetworkPolicy, direction: PolicyDirection) -> impl Iterator<Item = Self> {
         let rules = policy.rules(direction).unwrap_or_default().iter().enumerate();
         rules.map(move |(at, rule)| Self {

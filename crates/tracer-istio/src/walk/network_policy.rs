@@ -44,9 +44,13 @@ pub(super) fn check_hop<'a, T>(
             (_, None) => WireEnd::of_address(address.ip, context.owner_of(address.ip)),
         };
         let port = if endpoint.encryption == HopEncryption::Hbone { HBONE_PORT } else { address.port };
-        let by_node_port = matches!(target, VisibleTarget::OriginalDst(called)
-            if called != address && matches!(context.owner_of(called.ip), AddressOwner::Node(_)));
-        WireConnection { by_node_port, ..WireConnection::tcp(source_end(context, address.ip), to, port) }
+        let connection = WireConnection::tcp(source_end(context, address.ip), to, port);
+        match target {
+            VisibleTarget::OriginalDst(called) if called != address => {
+                connection.translated_from(called, context.owner_of(called.ip))
+            }
+            _ => connection,
+        }
     })
 }
 

@@ -129,3 +129,22 @@ fn a_translated_call_is_a_gap_if_the_facts_lack_the_plugin() {
         assert_eq!(text.contains("the facts lack its settings"), record["cause"] == "socket-load-balancing", "{text}");
     }
 }
+
+#[test]
+fn the_client_of_a_node_port_gets_that_port_and_the_target_port() {
+    let (_, journal) = run_program(&["observe", "--all", "--tape", TAPE, "-o", "json"], "");
+    let mut records = journal.lines().map(|line| serde_json::from_str::<Value>(line).expect("a record"));
+    let is_model = |own: &Value| {
+        own["reporter"] == "source" && own["reason"] == "passthrough" && own["client"]["namespace"] == "shop"
+    };
+    let mut record = records.find(is_model).expect("a call");
+    record["server"] = json!({"ip": "192.0.2.1", "port": 30080, "node": "node-1", "mesh": "none"});
+    let mut file = tempfile::NamedTempFile::new().expect("a file");
+    let service = "{apiVersion: v1, kind: Service, metadata: {name: open, namespace: data}, spec: {type: NodePort,
+      clusterIP: 10.96.9.9, selector: {app: web}, ports: [{port: 80, targetPort: 8080, nodePort: 30080}]}}";
+    file.write_all(service.as_bytes()).expect("room");
+    let facts = ["--facts", "testing/lab/meshes/basic/cluster.yaml", "--facts", file.path().to_str().expect("a path")];
+    let args = [&["impact", "--network-policies", "shop", "--journal", "-"], &facts[..]].concat();
+    let (_, text) = run_program(&args, &format!("{record}\n"));
+    assert!(text.contains("port: 30080\n") && text.contains("port: 8080\n"), "{text}");
+}

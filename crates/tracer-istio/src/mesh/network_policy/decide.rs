@@ -4,7 +4,7 @@
 
 use super::inspection::WireInspection;
 use super::matching::{RuleMatch, SideView, match_subject};
-use super::{PolicyDoubt, PolicyRule, SideCheck, SideDecision, WireConnection, WireEnd};
+use super::{PlacedRule, PolicyDoubt, SideCheck, SideDecision, WireConnection, WireEnd};
 use crate::mesh::facts::{
     Enforcement, Kind, NetworkPolicy, ObjectKey, Pod, PolicyDirection, PolicyOrder, PolicyTerms, PolicyTier, RuleAction,
 };
@@ -16,7 +16,7 @@ use std::sync::Arc;
 struct PolicyEnds<'a> {
     admission: Option<SideDecision<'a>>,
     /// The first tier that may deny it, and its rule unless the tier's default does.
-    denial: Option<(&'a PolicyTier, Option<PolicyRule<'a>>)>,
+    denial: Option<(&'a PolicyTier, Option<PlacedRule<'a>>)>,
     doubt: Option<PolicyDoubt>,
     /// Whether it may leave the current tier by a rule.
     may_pass: bool,
@@ -105,8 +105,18 @@ pub(super) fn check_side<'a>(
         ends.admission.get_or_insert(SideDecision::NotIsolated);
     }
     ends.doubt_last_pass(&view, &side.policies);
+    if view.is_cilium
+        && !is_ingress
+        && ends.denial.is_none()
+        && let Some(earlier) = connection
+            .before_translation()
+            .and_then(|own| check_side(index, &own, direction))
+            .filter(SideCheck::may_deny)
+    {
+        return Some(SideCheck { decision: SideDecision::Doubtful(PolicyDoubt::NodePort), ..earlier });
+    }
     let is_own_node = is_ingress
-        && !connection.by_node_port
+        && connection.node_port.is_none()
         && view.peer.node().is_some_and(|node| *node == pod.node && !node.is_empty())
         && index.cilium().is_none_or(|cilium| !cilium.guards_own_node);
     let PolicyEnds { admission, denial, doubt, .. } = ends;
@@ -123,7 +133,10 @@ pub(super) fn check_side<'a>(
         _ if rule.is_some() => doubt,
         _ => {
             let of_subject = pod.host_network.then(|| PolicyDoubt::HostNetwork(pod.key.clone()));
-            of_subject.or(view.find_host_doubt()).or(doubt).or(connection.by_node_port.then_some(PolicyDoubt::NodePort))
+            of_subject
+                .or(view.find_host_doubt())
+                .or(doubt)
+                .or(connection.node_port.is_some().then_some(PolicyDoubt::NodePort))
         }
     };
     side.policies.retain(|policy| rule.map_or(policy.terms.tier == *tier, |own| std::ptr::eq(own.policy, *policy)));
@@ -173,7 +186,7 @@ impl<'a> PolicyEnds<'a> {
         for policy in policies.iter().filter(|policy| policy.terms.is_isolating(view.direction)) {
             // A policy that may select the pod does not deny by default what one of its own rules decides.
             if !policy.is_partial
-                && PolicyRule::list(policy, view.direction).any(|own| view.match_rule(own) == RuleMatch::Yes)
+                && PlacedRule::list(policy, view.direction).any(|own| view.match_rule(own) == RuleMatch::Yes)
             {
                 continue;
             }
@@ -193,8 +206,8 @@ impl<'a> PolicyEnds<'a> {
         only: Option<RuleAction>,
     ) -> bool {
         let is_wanted =
-            |own: &PolicyRule<'_>| !policy.is_partial && only.is_none_or(|only| only == own.rule.terms.action);
-        for found in PolicyRule::list(policy, view.direction).filter(is_wanted) {
+            |own: &PlacedRule<'_>| !policy.is_partial && only.is_none_or(|only| only == own.rule.terms.action);
+        for found in PlacedRule::list(policy, view.direction).filter(is_wanted) {
             let matched = view.match_rule(found);
             let is_last = matched == RuleMatch::Yes;
             match found.rule.terms.action {
@@ -216,7 +229,7 @@ impl<'a> PolicyEnds<'a> {
     /// tier admits the connection.
     fn doubt_last_pass(&mut self, view: &SideView<'_>, policies: &[&'a NetworkPolicy]) {
         let last = policies.iter().filter(|policy| view.is_cilium && is_baseline_of_cilium(view.index, policy));
-        let mut rules = last.flat_map(|policy| PolicyRule::list(policy, view.direction));
+        let mut rules = last.flat_map(|policy| PlacedRule::list(policy, view.direction));
         if let Some(pass) =
             rules.find(|own| own.rule.terms.action == RuleAction::Pass && view.match_rule(*own) != RuleMatch::No)
             && policies.iter().any(|policy| policy.terms.is_isolating(view.direction))

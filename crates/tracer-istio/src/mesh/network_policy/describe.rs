@@ -1,7 +1,7 @@
 //! The texts for what NetworkPolicies decide: the policies that select a pod, and the rule that comes nearest.
 
 use super::matching::{RuleMatch, SideView};
-use super::{PolicyDoubt, PolicyRule, SideCheck, SideDecision, WireCheck, WireConnection, WireEnd};
+use super::{PlacedRule, PolicyDoubt, SideCheck, SideDecision, WireCheck, WireConnection, WireEnd};
 use crate::mesh::facts::{
     Kind, LabelExpression, LabelOperator, LabelOwner, LabelSelector, NetworkPeer, NetworkPolicy, NetworkPort,
     NetworkRule, PeerClass, PeerCondition, PolicyDirection, PortSelection, RuleAction, TextPlace, Transport,
@@ -45,11 +45,11 @@ impl WireCheck<'_> {
     }
 
     /// Returns whether the nearest rule admits the peer and the port, and that rule.
-    fn find_nearest_rule<'p>(&self, index: &Index, side: &SideCheck<'p>) -> Option<(bool, bool, PolicyRule<'p>)> {
+    fn find_nearest_rule<'p>(&self, index: &Index, side: &SideCheck<'p>) -> Option<(bool, bool, PlacedRule<'p>)> {
         let (connection, direction) = (&self.connection, side.direction);
         let probe = connection.find_probe_address().filter(|_| side.misses_probes()).map(WireEnd::Outside);
         let view = SideView::new(index, connection, direction, probe.as_ref(), &side.policies);
-        let rules = side.policies.iter().flat_map(|policy| PolicyRule::list(policy, direction));
+        let rules = side.policies.iter().flat_map(|policy| PlacedRule::list(policy, direction));
         let with_matches = rules.filter(|own| own.rule.terms.action != RuleAction::Deny).map(|own| {
             (view.match_peers(own) != RuleMatch::No, connection.match_ports(own.rule) != RuleMatch::No, own)
         });
@@ -57,7 +57,7 @@ impl WireCheck<'_> {
         let is_related = |rule: &NetworkRule| {
             rule.ports.is_empty() || rule.ports.iter().any(|port| port.ports != PortSelection::Range(53, 53))
         };
-        with_matches.min_by_key(|(has_peer, has_port, PolicyRule { rule, .. })| {
+        with_matches.min_by_key(|(has_peer, has_port, PlacedRule { rule, .. })| {
             Reverse((*has_port || is_related(rule), *has_peer, *has_port))
         })
     }
@@ -66,14 +66,14 @@ impl WireCheck<'_> {
     /// that comes nearest to admitting it.
     pub fn describe_denial(&self, index: &Index, side: &SideCheck<'_>) -> String {
         let (selecting, field) = (side.describe_policies(), side.direction.field());
-        if let Some(own @ PolicyRule { policy, rule, .. }) = side.denying_rule {
+        if let Some(own @ PlacedRule { policy, rule, .. }) = side.denying_rule {
             let ports = describe_ports(rule);
             if rule.terms.inspection.is_some() {
                 return format!("{own} has rules.http, so Cilium's proxy accepts only plaintext HTTP on {ports}");
             }
             return format!("{own} denies {} on {ports}", describe_peers(policy, rule));
         }
-        let Some((has_peer, has_port, nearest @ PolicyRule { policy, rule, .. })) = self.find_nearest_rule(index, side)
+        let Some((has_peer, has_port, nearest @ PlacedRule { policy, rule, .. })) = self.find_nearest_rule(index, side)
         else {
             return match side.policies.iter().find(|policy| policy.terms.kind != Kind::NetworkPolicy) {
                 Some(policy) if policy.is_partial => selecting,
@@ -149,7 +149,7 @@ impl SideCheck<'_> {
     }
 }
 
-impl PolicyRule<'_> {
+impl PlacedRule<'_> {
     /// Returns a text such as `ingressDeny[0]`.
     fn describe_place(&self) -> String {
         let is_apart = self.policy.terms.is_of_cilium() && self.rule.terms.action == RuleAction::Deny;
@@ -207,7 +207,7 @@ fn describe_expression(LabelExpression { key, operator, values }: &LabelExpressi
     }
 }
 
-impl Display for PolicyRule<'_> {
+impl Display for PlacedRule<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {} {}", self.describe_place(), self.policy.terms.kind.name(), self.policy.key)
     }

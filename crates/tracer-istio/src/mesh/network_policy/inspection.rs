@@ -1,7 +1,7 @@
 //! The rules by which a plugin reads an admitted connection (`docs/network-policy.md#names-and-http`).
 
 use super::matching::{RuleMatch, SideView, match_subject};
-use super::{Lifeline, PolicyRule, SideCheck, SideDecision, WireCheck, find_lifelines};
+use super::{Lifeline, PlacedRule, SideCheck, SideDecision, WireCheck, find_lifelines};
 use crate::mesh::facts::{Inspection, Pod, PolicyDirection, PolicyTier, RuleAction};
 use crate::mesh::index::Index;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// A rule that makes the plugin read a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct WireInspection<'a> {
-    pub by: PolicyRule<'a>,
+    pub by: PlacedRule<'a>,
     /// Whether the rule surely applies, and no rule admits the connection unread.
     is_sure: bool,
     /// Whether the policies admit every request that the plugin can parse.
@@ -29,11 +29,11 @@ impl<'a> WireInspection<'a> {
         }
         let rules = || {
             let policies = side.policies.iter().filter(|policy| policy.terms.tier == PolicyTier::Default);
-            let rules = policies.flat_map(|policy| PolicyRule::list(policy, side.direction));
+            let rules = policies.flat_map(|policy| PlacedRule::list(policy, side.direction));
             rules.filter(|own| own.rule.terms.action == RuleAction::Allow)
         };
         let match_rule =
-            |own: PolicyRule<'_>| view.match_rule(own).and(|| match_subject(view.index, own.policy, &side.pod));
+            |own: PlacedRule<'_>| view.match_rule(own).and(|| match_subject(view.index, own.policy, &side.pod));
         let by = rules().find(|own| own.rule.terms.inspection.is_some() && match_rule(*own) != RuleMatch::No)?;
         let mut found = Self { by, is_sure: match_rule(by) == RuleMatch::Yes, admits_all: false };
         for own in rules() {
@@ -80,7 +80,7 @@ impl WireCheck<'_> {
 /// Returns a sentence if a rule on DNS may refuse the client's question for a host. `None` stands for an unknown host.
 pub(crate) fn describe_dns_filter(index: &Index, client: &Arc<Pod>, host: Option<&str>) -> Option<String> {
     let policies = index.selecting_policies(client, PolicyDirection::Egress);
-    let rules = policies.iter().flat_map(|policy| PolicyRule::list(policy, PolicyDirection::Egress));
+    let rules = policies.iter().flat_map(|policy| PlacedRule::list(policy, PolicyDirection::Egress));
     let mut filter = None;
     for own in rules {
         let Some(Inspection::Dns(patterns)) = own.rule.terms.inspection.as_deref() else { continue };

@@ -97,7 +97,7 @@ pub(crate) fn find_lifelines(index: &Index, pod: &Arc<Pod>, lifeline: Lifeline) 
         ends.push(WireEnd::Unknown { ip: None, namespace });
     }
     let from = WireEnd::of_pod(pod, None);
-    ends.into_iter().map(|to| WireConnection { from: from.clone(), to, port, transport, by_node_port: false }).collect()
+    ends.into_iter().map(|to| WireConnection { from: from.clone(), to, port, transport, node_port: None }).collect()
 }
 
 fn find_pods<'a>(index: &'a Index, namespace: &Name, key: &str, value: &str) -> Vec<&'a Arc<Pod>> {

@@ -1,6 +1,6 @@
 //! Compares the subject and the rules of one policy with a connection.
 
-use super::{NAMESPACE_NAME_LABEL, PolicyDoubt, PolicyRule, WireConnection, WireEnd};
+use super::{NAMESPACE_NAME_LABEL, PlacedRule, PolicyDoubt, WireConnection, WireEnd};
 use crate::assumed::{is_assumed, is_stand_in};
 use crate::mesh::facts::{
     Kind, LabelOwner, LabelSelector, Labels, NamedPort, NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule,
@@ -187,11 +187,11 @@ impl<'v> SideView<'v> {
         }
     }
 
-    pub(super) fn match_rule(&self, found: PolicyRule<'_>) -> RuleMatch {
+    pub(super) fn match_rule(&self, found: PlacedRule<'_>) -> RuleMatch {
         self.connection.match_ports(found.rule).and(|| self.match_peers(found))
     }
 
-    pub(super) fn match_peers(&self, PolicyRule { policy, rule, .. }: PolicyRule<'_>) -> RuleMatch {
+    pub(super) fn match_peers(&self, PlacedRule { policy, rule, .. }: PlacedRule<'_>) -> RuleMatch {
         if rule.peers.is_empty() {
             return RuleMatch::Yes;
         }
@@ -209,7 +209,7 @@ impl<'v> SideView<'v> {
             }
         }));
         let of_host = || self.find_host_doubt().filter(|_| is_plain || self.direction == PolicyDirection::Ingress);
-        let doubt = || of_host().or(self.connection.by_node_port.then_some(PolicyDoubt::NodePort));
+        let doubt = || of_host().or(self.connection.node_port.is_some().then_some(PolicyDoubt::NodePort));
         matched.and(|| doubt().map_or(RuleMatch::Yes, RuleMatch::Maybe))
     }
 

@@ -19,7 +19,7 @@ use tracer_harness::kubectl::Kubectl;
 use tracer_harness::tally::Tally;
 use tracer_harness::workspace::Workspace;
 
-use crate::stage::Stage;
+use crate::stage::PolicyStage;
 
 /// Compare `explain` with a real Cilium on generated network policies
 #[derive(Parser)]
@@ -51,7 +51,7 @@ fn record_cases(flags: &Flags) -> Result<Recording<PolicyCase>> {
     let workspace = Workspace::current();
     let grammar = Grammar::read(&[&workspace.root().join("testing/generator/grammar/network")])?;
     let kubeconfig = flags.kubeconfig.as_deref().context("--kubeconfig is missing")?;
-    let stage = Stage::create(Kubectl::new(&workspace, kubeconfig)?, &grammar)?;
+    let stage = PolicyStage::create(Kubectl::new(&workspace, kubeconfig)?, &grammar)?;
     let cases = (flags.seed..flags.seed + flags.cases).map(|seed| PolicyCase::generate(&grammar, seed));
     let cases = cases.collect::<Result<Vec<_>>>()?;
     stage.check_without_policies(&cases)?;

@@ -17,7 +17,7 @@ use tracer_harness::kubectl::Kubectl;
 const TIMEOUT: u64 = 2;
 
 /// The shared pods. Dropping the stage removes them and the policies.
-pub(crate) struct Stage {
+pub(crate) struct PolicyStage {
     kubectl: Kubectl,
     namespaces: Vec<String>,
     /// The pods of Cilium's agents.
@@ -26,7 +26,7 @@ pub(crate) struct Stage {
     pub(crate) world: Vec<Value>,
 }
 
-impl Stage {
+impl PolicyStage {
     pub(crate) fn create(kubectl: Kubectl, grammar: &Grammar) -> Result<Self> {
         let expand = |rule| grammar.start(0).expand_rule(rule);
         let agents = cilium::list_agents(&kubectl)?;
@@ -159,7 +159,7 @@ impl Stage {
     }
 }
 
-impl Drop for Stage {
+impl Drop for PolicyStage {
     fn drop(&mut self) {
         let mut delete = vec!["delete", "namespaces", "--timeout=120s"];
         delete.extend(self.namespaces.iter().map(String::as_str));

@@ -274,3 +274,16 @@ fn a_negative_condition_on_a_hidden_label_may_match() {
         check(&cilium(&rules), "shop/audit", DB, expected);
     }
 }
+
+#[test]
+fn with_cilium_a_client_may_need_a_rule_for_the_node_port() {
+    let spec =
+        "spec: {type: NodePort, clusterIP: 10.96.0.3, selector: {app: db}, ports: [{port: 5432, nodePort: 30432}]}";
+    for (plugin, ports, expected) in
+        [(config(""), "", Open("node port")), (config(""), "{port: 30432}", Admits), (String::new(), "", Admits)]
+    {
+        let rules =
+            policy("shop/out", &format!("policyTypes: [Egress], egress: [{{ports: [{{port: 5432}}, {ports}]}}]"));
+        check(&(object("v1", "Service", "shop/open", spec) + &rules + &plugin), WEB, "192.168.0.2:30432", expected);
+    }
+}
