@@ -27,9 +27,15 @@ pub(super) fn hash_all(index: &Index, call: &Call, as_of: Ktime) -> Vec<u64> {
                 .fold(0, u64::wrapping_add)
         })
     };
+    // A plugin may see a call to a node port before or after its translation, so a change of either decision counts.
+    let check_views = |connection: &WireConnection| {
+        let views = [connection.before_translation()?, WireConnection { node_port: None, ..connection.clone() }];
+        Some(views.map(|view| view.check(index).possible_denial().map(|side| side.direction)))
+    };
     let connections = find_wire_connections(index, call, as_of).into_iter();
-    let mut hashes: Vec<u64> =
-        connections.map(|own| hash(&(hash_end(&own.from), hash_end(&own.to), own.port, hash_policies(&own)))).collect();
+    let mut hashes: Vec<u64> = connections
+        .map(|own| hash(&(hash_end(&own.from), hash_end(&own.to), own.port, hash_policies(&own), check_views(&own))))
+        .collect();
     hashes.sort_unstable();
     hashes.dedup();
     hashes

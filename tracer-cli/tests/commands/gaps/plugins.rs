@@ -205,6 +205,7 @@ fn a_new_render_is_compared_in_the_parts_that_no_call_touches() {
         (names("{matchName: a.example}"), names("{matchName: b.example}"), 1),
         (names("{matchName: a.example}"), names("{matchName: b.example}, {matchName: a.example}"), 0),
         (above_baseline("cart, audit"), above_baseline("cart"), 1),
+        (above_baseline("cart"), above_baseline("cart").replace("name: in", "name: renamed"), 0),
         (tier("Pass"), tier("Deny"), 1),
         (ports("{port: 8080}"), ports("{port: 8080}, {port: 9090}"), 0),
         (String::new(), of_nodes.clone(), 1),

@@ -243,6 +243,20 @@ fn breaks_the_calls_to_a_node_port_that_is_gone() {
     evaluate(&public, "-f change").assert(0, &["none"]);
     evaluate(&internal, "-f change").assert(1, &["breaks"]);
     evaluate("", "--delete svc shop/web").assert(1, &["breaks"]);
+
+    // The decision is uncertain before and after, because plugins differ in which of the two ports they see.
+    let egress = |ports: &str| {
+        let spec = format!(
+            "{{policyTypes: [Egress], egress: [{{ports: [{{port: 53, protocol: UDP}}, {{port: 15012}}, {ports}]}}]}}"
+        );
+        object("networking.k8s.io/v1", "NetworkPolicy", "out", &spec)
+    };
+    let facts = facts + &egress("{port: 30080}");
+    for (ports, status) in [("{port: 9}", 1), ("{port: 30080}, {port: 9}", 0)] {
+        let change = egress(ports);
+        let files = [("facts", facts.as_bytes()), ("calls", call.as_bytes()), ("change", change.as_bytes())];
+        run(&files, "--facts facts --calls calls -f change").assert(status, &[]);
+    }
 }
 
 #[test]

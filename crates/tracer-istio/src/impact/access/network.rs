@@ -2,7 +2,7 @@
 
 use super::cover::covers_connections;
 use super::{Narrowing, ScopePair, conclude, list_different};
-use crate::mesh::facts::{NetworkPolicy, NetworkRule, PolicyDirection, PolicyTier, RuleAction};
+use crate::mesh::facts::{Kind, NetworkPolicy, NetworkRule, PolicyDirection, PolicyTier, RuleAction};
 use crate::mesh::index::Index;
 use crate::mesh::network_policy::find_enforcement;
 use rustc_hash::FxHashMap as HashMap;
@@ -77,7 +77,16 @@ fn may_deny_more(old: &[&NetworkPolicy], new: &[&NetworkPolicy], direction: Poli
     };
     let known: Vec<_> = old.iter().flat_map(|policy| list_rules(policy, direction)).filter(is_special).collect();
     let mut added = list_new.iter().filter(|(id, is)| list_old.get(*id).is_none_or(|was| !is_as_wide(was, is)));
-    has_order && list_old.iter().any(|(id, was)| list_new.get(id).is_none_or(|is| !is_as_wide(was, is)))
+    // NetworkPolicies share one place in the order, so their rules may move between them.
+    let is_plain = |policy: &NetworkPolicy| policy.terms.kind == Kind::NetworkPolicy && !policy.is_partial;
+    let plain: Vec<_> = new.iter().filter(|own| is_plain(own)).flat_map(|own| list_rules(own, direction)).collect();
+    let has_moved = |was: &NetworkPolicy| {
+        is_plain(was)
+            && !plain.is_empty()
+            && list_rules(was, direction).iter().all(|rule| covers_connections(&plain, rule))
+    };
+    has_order
+        && list_old.iter().any(|(id, was)| list_new.get(id).is_none_or(|is| !is_as_wide(was, is)) && !has_moved(was))
         || added.any(|(_, policy)| {
             let mut special = list_rules(policy, direction).into_iter().filter(is_special);
             policy.is_partial || is_in_own_tier(policy) || special.any(|rule| has_order || !known.contains(&rule))

@@ -279,11 +279,23 @@ fn a_negative_condition_on_a_hidden_label_may_match() {
 fn with_cilium_a_client_may_need_a_rule_for_the_node_port() {
     let spec =
         "spec: {type: NodePort, clusterIP: 10.96.0.3, selector: {app: db}, ports: [{port: 5432, nodePort: 30432}]}";
+    let endpoints = "addressType: IPv4, ports: [{port: 5432}], endpoints: [{addresses: [10.0.1.2]}]";
+    let slice = object(
+        "discovery.k8s.io/v1",
+        "EndpointSlice",
+        "shop/open, labels: {kubernetes.io/service-name: open}",
+        endpoints,
+    );
     for (plugin, ports, expected) in
         [(config(""), "", Open("node port")), (config(""), "{port: 30432}", Admits), (String::new(), "", Admits)]
     {
         let rules =
             policy("shop/out", &format!("policyTypes: [Egress], egress: [{{ports: [{{port: 5432}}, {ports}]}}]"));
-        check(&(object("v1", "Service", "shop/open", spec) + &rules + &plugin), WEB, "192.168.0.2:30432", expected);
+        check(
+            &(object("v1", "Service", "shop/open", spec) + &slice + &rules + &plugin),
+            WEB,
+            "192.168.0.2:30432",
+            expected,
+        );
     }
 }
