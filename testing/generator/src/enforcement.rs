@@ -28,7 +28,7 @@ pub struct Connect {
     /// `NAMESPACE/POD`, or an address outside the cluster.
     pub from: String,
     pub to: String,
-    /// Whether the real attempt timed out.
+    /// Whether the real call got no answer.
     #[serde(default)]
     pub denied: bool,
 }

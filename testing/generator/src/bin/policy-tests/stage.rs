@@ -1,7 +1,7 @@
 //! The pods of the cases on a cluster with Cilium: applies policies, waits until the agents enforce them, and calls.
 
 use std::collections::BTreeSet;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::thread;
 use std::time::Duration;
@@ -13,8 +13,12 @@ use tracer_generator::grammar::{Grammar, flatten};
 use tracer_harness::cilium::{self, POLICY_KINDS};
 use tracer_harness::kubectl::Kubectl;
 
-/// The seconds after which a connect counts as denied. The kernel sends a second SYN after one.
+/// The seconds after which a call without an answer counts as denied. The kernel sends a second SYN after one.
 const TIMEOUT: u64 = 2;
+
+/// The start of every answer. A connect alone proves no admission: after a pod has called itself through a Service,
+/// Cilium 1.20.5 lets the next SYN on that CPU skip the ingress policies (`ct_state->loopback` in `ipv4_policy` is stale).
+const ANSWER: &str = "HTTP";
 
 /// The shared pods. Dropping the stage removes them and the policies.
 pub(crate) struct PolicyStage {
@@ -37,7 +41,7 @@ impl PolicyStage {
         for port in expand("ports")? {
             let address = format!("{}:{port}", to_text(&expand("outside")?[0]));
             let listener = TcpListener::bind(&address).with_context(|| format!("cannot listen on {address}"))?;
-            thread::spawn(move || listener.incoming().for_each(drop));
+            thread::spawn(move || listener.incoming().flatten().for_each(|mut client| drop(answer(&mut client))));
         }
         let namespaces = expand("namespaces")?.iter().map(|namespace| to_text(&namespace["name"]).to_owned()).collect();
         let mut stage = Self { kubectl, namespaces, agents, world: Vec::new() };
@@ -79,15 +83,17 @@ impl PolicyStage {
     /// Returns the case with its stored policies, and with the results that two successive rounds of calls had.
     pub(crate) fn run_case(&self, case: &PolicyCase) -> Result<PolicyCase> {
         let policies = self.enforce(&case.policies)?;
-        let mut last = Vec::new();
-        for _ in 0..5 {
+        let (mut last, mut changed) = (self.make_calls(&case.calls)?, BTreeSet::new());
+        for _ in 0..4 {
             let calls = self.make_calls(&case.calls)?;
             if calls == last {
                 return Ok(PolicyCase { seed: case.seed, policies, calls });
             }
+            let differing = calls.iter().zip(&last).filter(|(call, earlier)| call != earlier);
+            changed.extend(differing.map(|(call, _)| format!("{} to {}", call.from, call.to)));
             last = calls;
         }
-        bail!("the results of the calls keep changing")
+        bail!("the results of these calls keep changing: {changed:?}")
     }
 
     /// Replaces the policies, and waits until all pods have them. Returns them with their status.
@@ -114,17 +120,17 @@ impl PolicyStage {
         Ok(results.into_iter().flatten().collect())
     }
 
-    /// Returns for each address whether the connect timed out.
+    /// Returns for each address whether the call timed out.
     fn connect_from_pod(&self, namespace: &str, pod: &str, addresses: &[String]) -> Result<Vec<bool>> {
         let script = format!(
-            r#"for to; do echo "$to=$(nc -w {TIMEOUT} ${{to%:*}} ${{to#*:}} -e true 2>&1 && echo open)" & done; wait"#
+            r#"for to; do echo "$to=$(echo x | timeout {TIMEOUT} nc ${{to%:*}} ${{to#*:}} 2>&1 | head -n 1)" & done; wait"#
         );
         let mut args = vec!["exec", "-n", namespace, pod, "--", "sh", "-c", &script, "sh"];
         args.extend(addresses.iter().map(String::as_str));
         let output = self.kubectl.run(&args)?;
         let is_denied = |to: &String| match output.lines().find_map(|line| line.strip_prefix(&format!("{to}="))) {
-            Some("open") => Ok(false),
-            Some(error) if error.contains("timed out") => Ok(true),
+            Some(line) if line.starts_with(ANSWER) => Ok(false),
+            Some("") => Ok(true),
             other => bail!("the call from {namespace}/{pod} to {to} ended with {other:?}"),
         };
         addresses.iter().map(is_denied).collect()
@@ -169,11 +175,23 @@ impl Drop for PolicyStage {
     }
 }
 
-/// Returns whether the connect timed out.
+fn answer(client: &mut TcpStream) -> io::Result<()> {
+    client.set_read_timeout(Some(Duration::from_secs(TIMEOUT)))?;
+    client.read_exact(&mut [0; 2])?;
+    client.write_all(ANSWER.as_bytes())
+}
+
+/// Returns whether the call timed out.
 fn connect_from_machine(address: &str) -> Result<bool> {
-    match TcpStream::connect_timeout(&address.parse()?, Duration::from_secs(TIMEOUT)) {
-        Ok(_) => Ok(false),
-        Err(error) if error.kind() == ErrorKind::TimedOut => Ok(true),
+    let timeout = Duration::from_secs(TIMEOUT);
+    let result = TcpStream::connect_timeout(&address.parse()?, timeout).and_then(|mut server| {
+        server.set_read_timeout(Some(timeout))?;
+        server.write_all(b"x\n")?;
+        server.read_exact(&mut [0; ANSWER.len()])
+    });
+    match result {
+        Ok(()) => Ok(false),
+        Err(error) if matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::WouldBlock) => Ok(true),
         Err(error) => bail!("the call from this machine to {address} ended with {error}"),
     }
 }
