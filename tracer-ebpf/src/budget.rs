@@ -148,7 +148,9 @@ pub fn admit_failed_dial(socket: &SocketInfo) -> bool {
     budget.failures += 1;
     let is_admitted = budget.failures <= backlog_limit().min(SAMPLES) || take_peer_sample(budget, socket);
     if !is_admitted {
-        add(budget, shed::FAILED_CONNECTS);
+        // A healthy client tries the public IPv6 addresses of a name (2000::/3), and falls back to IPv4.
+        let may_fall_back = socket.remote[0] & 0xe0 == 0x20;
+        add(budget, if may_fall_back { shed::CONNECTS } else { shed::FAILED_CONNECTS });
     }
     is_admitted
 }

@@ -161,3 +161,15 @@ async fn each_refused_dial_of_a_flood_is_reported_or_counted() {
     assert_conserved(&counts);
     assert_eq!(counts.of(EventKind::Dial).lost, 0);
 }
+
+#[tokio::test]
+async fn a_flood_of_dials_to_a_public_ipv6_address_counts_as_no_failure() {
+    let node = Node::new("dials-fallback");
+    let _balancer = node.balance(Sharing::Shared);
+    let mut trace = Trace::with(&node.namespace, &node.config());
+    node.run(&format!("for _ in {{1..600}}; do {}; done", connect(address("[2001:db8::7]:443"))));
+    let dials = take_dials(&mut trace).len() as u64;
+    let shed = trace.probes.take_shed_counts(tracer_system::clock::ktime()).expect("counts");
+    let [KernelEvent::Shed(shed)] = &shed[..] else { panic!("{shed:?}") };
+    assert_eq!((dials + shed.counts.connects, shed.counts.failed_connects), (600, 0));
+}
