@@ -31,6 +31,8 @@ pub(crate) fn to_failure(mut flow: FlowRecord, reason: Reason) -> FlowRecord {
         details: "It was idle for 50 ms.".to_owned(),
         server_pod: None,
         push_again: None,
+        denied_by: None,
+        server_node: None,
         gap: None,
         fix: None,
     };

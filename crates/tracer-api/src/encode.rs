@@ -167,6 +167,8 @@ impl From<&engine::Failure> for Failure {
             server_pod,
             fix,
             push_again,
+            denied_by,
+            server_node,
         } = failure;
         Self {
             gap: gap.map(|gap| gap.code().into()),
@@ -180,6 +182,8 @@ impl From<&engine::Failure> for Failure {
                 pod: pod.name.clone(),
                 workload: workload.name.clone(),
             }),
+            server_node: server_node.clone(),
+            denied_by: denied_by.clone(),
             fix: fix.as_ref().map(encode_fix).or_else(|| push_again.as_ref().map(relabel_service)),
         }
     }

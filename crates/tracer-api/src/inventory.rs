@@ -102,6 +102,9 @@ pub struct SeenConnection {
     pub cause: Option<Code>,
     /// The security of the last connection.
     pub security: Code,
+    /// A network plugin has replaced the address of the last connection in `connect()`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub translated: bool,
 }
 
 /// The workload, Service, node or address of a client or server. A peer outside the cluster has at most the field `ip`.

@@ -251,6 +251,12 @@ pub struct Failure {
     /// The pod behind the called Service, if the evidence shows which one failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<FailedServer>,
+    /// The server's node, if the connect has timed out between two nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub server_node: Option<Name>,
+    /// The rule of a network policy that denies the connection, or the list of rules that lacks one for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub denied_by: Option<String>,
     /// The commands that prevent the failure, with their patch if they change objects. They can also restart the
     /// client.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "crate::fix::read_fix")]

@@ -104,6 +104,9 @@ pub struct Problem {
     /// The failures of each client.
     #[serde(skip)]
     pub tracks: Vec<FailureTrack>,
+    /// The nodes whose border all its connects had to cross, if they have timed out.
+    #[serde(skip)]
+    pub crossed_nodes: BTreeSet<Name>,
     /// The part of `count` that no hop above has counted.
     #[serde(skip)]
     pub first_hop_count: u64,

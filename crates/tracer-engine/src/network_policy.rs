@@ -120,7 +120,7 @@ impl PolicyJudge {
         let client = check.connection.from.pod().filter(|_| record.traffic == Traffic::ControlPlane);
         let is_cut = client.is_some_and(|pod| find_cut_lifelines(index, pod).iter().any(CutLifeline::is_of_istiod));
         let cut = if is_cut { " The proxy is cut off from istiod." } else { "" };
-        set_denied(record, side.cause(), format!("{}.{cut}", check.describe_denial(index, side)));
+        set_denied(record, side, format!("{}.{cut}", check.describe_denial(index, side)));
         add_line(record, denial);
     }
 
@@ -151,8 +151,8 @@ impl PolicyJudge {
     }
 }
 
-fn set_denied(record: &mut FlowRecord, cause: Cause, details: String) {
-    let reason = Reason::NetworkPolicyDenied;
+fn set_denied(record: &mut FlowRecord, side: &SideCheck<'_>, details: String) {
+    let (reason, cause) = (Reason::NetworkPolicyDenied, side.cause());
     record.verdict = Verdict {
         class: Class::Rejected,
         reason: Some(reason),
@@ -164,7 +164,8 @@ fn set_denied(record: &mut FlowRecord, cause: Cause, details: String) {
     };
     record.ended_at = Some(Component::Network);
     record.simulation.remaining = smallvec![CandidateReason { reason, cause: Some(cause) }];
-    record.failure.get_or_insert_with(|| Box::new(Failure::without_answer(record.simulation.as_of))).details = details;
+    let failure = record.failure.get_or_insert_with(|| Box::new(Failure::without_answer(record.simulation.as_of)));
+    (failure.details, failure.denied_by) = (details, side.find_denying_field().map(|field| field.to_string()));
 }
 
 /// Returns whether the node has ended a connect to a port that the called Service lacks. kube-proxy's nftables mode
@@ -198,10 +199,12 @@ fn blame_http_rule(index: &Index, record: &mut FlowRecord) -> bool {
         check
             .denial()
             .filter(|side| side.cause() == Cause::PolicyHttpRule)
-            .map(|side| check.describe_denial(index, side))
+            .map(|side| (side.clone(), check.describe_denial(index, side)))
     });
-    let Some(denial) = denials.next().flatten().filter(|_| denials.all(|other| other.is_some())) else { return false };
-    set_denied(record, Cause::PolicyHttpRule, format!("{denial}."));
+    let Some((side, denial)) = denials.next().flatten().filter(|_| denials.all(|other| other.is_some())) else {
+        return false;
+    };
+    set_denied(record, &side, format!("{denial}."));
     add_line(record, denial);
     true
 }

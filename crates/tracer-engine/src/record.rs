@@ -18,6 +18,8 @@ use tracer_istio::walk::outcome::{Call, Component, Step};
 
 /// A sentence of an explanation that stays true when advice replaces the rest.
 pub const INEXACT_COUNT: &str = "The count can include statuses that the application sent without a text.";
+/// The start of the evidence `service-translated` if the kernel has shown the translation.
+pub const SEEN_TRANSLATION: &str = "the client dialled ";
 
 /// Any record that the engine emits.
 #[derive(Clone, PartialEq, Debug)]
@@ -156,6 +158,10 @@ pub struct Failure {
     pub fix: Option<Fix>,
     /// The Service that istiod must push to the proxies again.
     pub push_again: Option<ObjectKey>,
+    /// The rule of a network policy that denies the connection, or the list that lacks a rule for it.
+    pub denied_by: Option<String>,
+    /// The server's node, if the connect has timed out between two nodes.
+    pub server_node: Option<Name>,
 }
 
 impl FlowRecord {
@@ -197,6 +203,8 @@ impl Failure {
             fix,
             push_again,
             gap: None,
+            denied_by: None,
+            server_node: None,
         }
     }
 }

@@ -6,7 +6,8 @@
 use crate::classify::{Classification, Classifier, traffic_of_connection};
 use crate::flow::FlowView;
 use crate::record::{
-    Attribution, DataplaneMode, EvidenceKind, EvidenceLine, FlowRecord, LegKind, Party, Reporter, Traffic,
+    Attribution, DataplaneMode, EvidenceKind, EvidenceLine, FlowRecord, LegKind, Party, Reporter, SEEN_TRANSLATION,
+    Traffic,
 };
 use crate::socket::{DialEvent, Socket};
 use rustc_hash::FxHashMap;
@@ -67,7 +68,7 @@ impl SocketBalancing {
             Some(dialled) => {
                 record
                     .evidence
-                    .push(line(format!("the client dialled {dialled}, which connect() replaced with {real}")));
+                    .push(line(format!("{SEEN_TRANSLATION}{dialled}, which connect() replaced with {real}")));
                 if !correct_causes(index, classifier, record, dialled)
                     && record.symptom == Some(Symptom::WaypointBypassed)
                 {

@@ -155,6 +155,8 @@ struct FineKey<'r> {
     statuses: Option<(Option<u16>, Option<u8>)>,
     /// The host that was asked of a gateway, if it leads to a backend. Anybody can make up other hosts.
     host: Option<&'r str>,
+    /// The field of a network policy that denies the flows.
+    denied_by: Option<&'r str>,
     /// The name of a DNS look-up, unless it is only an example.
     name: Option<&'r str>,
 }
@@ -334,6 +336,7 @@ impl RecordLimiter {
             traffic: *traffic,
             statuses: failure.as_ref().map(|failure| (failure.status, failure.grpc_status)),
             host: gateway.as_ref().filter(|own| !own.backends.is_empty()).and_then(|own| own.host.as_deref()),
+            denied_by: failure.as_ref().and_then(|failure| failure.denied_by.as_deref()),
             name: lookup.as_ref().filter(|own| !own.other_names).map(|own| &*own.name),
         };
         let key = self.hasher.hash_one((&coarse, &fine));

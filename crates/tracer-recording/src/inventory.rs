@@ -18,7 +18,9 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tracer_api::{OwnerKind, PublicCode, Record};
-use tracer_engine::record::{Attribution, FlowOutcome, FlowRecord, Reporter, Traffic, VerdictScope};
+use tracer_engine::record::{
+    Attribution, EvidenceKind, FlowOutcome, FlowRecord, Reporter, SEEN_TRANSLATION, Traffic, VerdictScope,
+};
 use tracer_istio::impact::{DistinctConnection, Peer, SentBytes};
 use tracer_istio::mesh::facts::{ObjectKey, Pod};
 use tracer_istio::net::HBONE_PORT;
@@ -80,6 +82,8 @@ pub struct ConnectionStats {
     /// The time of the last flow without mutual TLS, or 0.
     last_plaintext: u32,
     pub verdict: LastVerdict,
+    /// Whether a network plugin has replaced the address of the last flow in `connect()`.
+    pub is_translated: bool,
 }
 
 /// The verdict on the last flow of a distinct connection.
@@ -200,11 +204,11 @@ impl Inventory {
         // A revised verdict does not count as another flow.
         let count = if record.revises.is_some() { 0 } else { record.flow_count().try_into().unwrap_or(u32::MAX) };
         let first = record.repeated.as_ref().map_or(record.time, |repeated| repeated.since);
-        self.add(
-            connection,
-            Reporter::Source,
-            ConnectionStats::new(record.server.ip, count, first, record.time, verdict),
-        );
+        let mut translations =
+            record.evidence.iter().filter(|line| line.kind == EvidenceKind::ServiceTranslated.code());
+        let is_translated = translations.any(|line| line.says.starts_with(SEEN_TRANSLATION));
+        let stats = ConnectionStats::new(record.server.ip, count, first, record.time, verdict);
+        self.add(connection, Reporter::Source, ConnectionStats { is_translated, ..stats });
         true
     }
 
@@ -494,12 +498,16 @@ impl ConnectionStats {
         };
         let (first, last) = (seconds(first), seconds(last));
         let last_plaintext = if verdict.security == Security::MutualTls { 0 } else { last };
-        Self { address: address.octets(), count, first, last, last_plaintext, verdict }
+        Self { address: address.octets(), count, first, last, last_plaintext, verdict, is_translated: false }
     }
 
     /// Describes one flow. A revised verdict does not count as another flow.
     fn of(flow: &FlowRecord, call: &Call, at: Timestamp) -> Self {
-        Self::new(call.to.ip, u32::from(flow.revises.is_none()), at, at, (&flow.verdict).into())
+        let mut translations = flow.evidence.iter().filter(|line| line.kind == EvidenceKind::ServiceTranslated);
+        Self {
+            is_translated: translations.any(|line| line.text.starts_with(SEEN_TRANSLATION)),
+            ..Self::new(call.to.ip, u32::from(flow.revises.is_none()), at, at, (&flow.verdict).into())
+        }
     }
 
     /// Returns the destination IP of the last flow.

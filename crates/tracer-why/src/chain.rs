@@ -2,6 +2,7 @@
 
 mod link;
 mod graph;
+mod nodes;
 mod rank;
 pub(crate) mod changes;
 pub(crate) mod timeline;
@@ -47,6 +48,7 @@ pub(crate) fn arrange(
     ranking: Ranking,
     offset: usize,
 ) -> Arrangement {
+    nodes::name_shared_nodes(&mut problems);
     let graph = CallGraph::new(&problems, services);
     let groups = rank::find_groups(&problems, &graph, ranking);
     let (mut order, mut numbers) = (Vec::new(), vec![None; problems.len()]);

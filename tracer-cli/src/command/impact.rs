@@ -171,8 +171,8 @@ async fn read_input(source: &ImpactSource, namespace: &str) -> Result<(ImpactInp
         }
         _ => ClusterFlags::default(),
     };
-    let limits = FactsLimits::new(&index, &left_out, input_gaps, &assumed)
-        .with_translations(&index, seen.inventory.lock().iter().map(|(_, _, stats)| stats.verdict.cause));
+    let limits =
+        FactsLimits::new(&index, &left_out, input_gaps, &assumed).with_translations(&index, &seen.inventory.lock());
     Ok((ImpactInput { index, as_of, limits, assumed, seen, cluster }, warnings))
 }
 

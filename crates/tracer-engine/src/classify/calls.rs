@@ -140,7 +140,10 @@ pub(super) fn from_destination(index: &Index, flow: &FlowView<'_>, evidence: &Ev
         && client_pod.is_some_and(|pod| is_redirection_expected(index, pod))
         && index.pod_at(pod_ip, as_of).is_some_and(|pod| is_ambient(pod));
     let lost = may_be_lost.then_some(Circumstances { lost_at_source: true, ..usual });
-    for to in possible_destinations(index, arrived) {
+    // A proxy outside the cluster has chosen the pod itself.
+    let is_outside = matches!(index.address_owner(client_ip, as_of), AddressOwner::External | AddressOwner::Node(_));
+    let is_by_proxy = is_outside && cluster.is_some();
+    for to in possible_destinations(index, arrived).into_iter().filter(|to| !is_by_proxy || to.ip == pod_ip) {
         for uid in [app_uid].into_iter().chain(proxy_uid.map(Some)) {
             for sends in [&sends].into_iter().chain(&to_cluster_host) {
                 for circumstances in [usual].into_iter().chain(lost) {

@@ -11,7 +11,7 @@ use tracer_istio::mesh::index::{AddressOwner, Index};
 use tracer_istio::mesh::xds::cluster::ClusterSni;
 use tracer_istio::net::{Ktime, Name};
 use tracer_istio::verdict::naming::require_known_endpoints;
-use tracer_istio::verdict::{Cause, Reason, Verdict};
+use tracer_istio::verdict::{Cause, Verdict};
 
 const MAX_FORWARDERS: usize = 4096;
 /// How long an address counts as a forwarder's after the last sign of it.
@@ -27,8 +27,6 @@ pub(super) struct Translations {
 /// A translation that may have hidden the real client of one flow.
 #[derive(Clone, Debug)]
 pub(super) enum Translation {
-    /// The client is a proxy of the mesh: its ClientHello names an Envoy cluster.
-    OutsideProxy,
     /// Proxies of the mesh connect from the client's address.
     KnownForwarder,
     /// The client's address is that of another node.
@@ -72,7 +70,7 @@ impl Translations {
                 self.forwarders.clear();
             }
             self.forwarders.insert(client, as_of);
-            return Some(Translation::OutsideProxy);
+            return Some(Translation::KnownForwarder);
         }
         if self.forwarders.get(&client).is_some_and(is_recent) {
             return Some(Translation::KnownForwarder);
@@ -89,20 +87,13 @@ impl Translation {
         for candidate in &mut verdict.candidates {
             candidate.cause.take_if(|cause| *cause == Cause::SourceNotInMesh);
         }
-        if matches!(self, Self::OutsideProxy) {
-            let reasons = verdict.reason.iter_mut().chain(verdict.candidates.iter_mut().map(|own| &mut own.reason));
-            for reason in reasons.filter(|own| **own == Reason::AppMtls) {
-                *reason = Reason::FromOutsideProxy;
-            }
-            verdict.class = verdict.reason.map_or(verdict.class, Reason::class);
-        }
-        require_known_endpoints(verdict, matches!(self, Self::OutsideProxy | Self::KnownForwarder))
+        require_known_endpoints(verdict, matches!(self, Self::KnownForwarder))
     }
 
     /// Returns the line for the record.
     pub(super) fn describe(&self) -> EvidenceLine {
         let (kind, text) = match self {
-            Self::OutsideProxy | Self::KnownForwarder => (
+            Self::KnownForwarder => (
                 EvidenceKind::Masqueraded,
                 "the client is unknown: proxies of the mesh connect from this address, so it belongs to a node that \
                  masquerades pods, a gateway or another cluster"

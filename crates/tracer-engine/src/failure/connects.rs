@@ -56,9 +56,7 @@ pub(super) fn refused_by_app(case: &Case<'_>, local: Option<Related<'_>>) -> Fin
 
 /// Explains a failure by a TLS handshake of the client's proxy that failed during the request.
 pub(super) fn by_handshake(case: &Case<'_>) -> Option<Finding> {
-    added_tls::explain_unanswered(case)
-        .or_else(|| by_mesh_handshake(case))
-        .or_else(|| far_end::by_east_west_gateway(case))
+    added_tls::explain_unanswered(case).or_else(|| by_mesh_handshake(case)).or_else(|| far_end::by_other_cluster(case))
 }
 
 fn by_mesh_handshake(case: &Case<'_>) -> Option<Finding> {

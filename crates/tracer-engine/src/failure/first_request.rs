@@ -300,8 +300,12 @@ fn adopt(result: &mut Classification, seen: &Sighting, Judgement { finding, mut 
         (result.gateway, verdict.security) =
             (Some(Box::new(GatewayVisit { status, ..visit })), result.verdict.security);
     } else if verdict.reason.is_none() {
-        // The simulation's own rejections are still possible.
-        let is_simulated = |reason: Reason| reason.class() == Class::Rejected && !CONNECT_REASONS.contains(&reason);
+        // The simulation's own rejections are still possible, but a proxy that has connected had an endpoint.
+        let has_endpoint = finding.evidence.iter().any(|line| line.leg == LegKind::Upstream);
+        let is_simulated = |reason: Reason| match reason {
+            Reason::NoHealthyUpstream => !has_endpoint,
+            _ => reason.class() == Class::Rejected && !CONNECT_REASONS.contains(&reason),
+        };
         verdict.candidates.extend(result.verdict.candidates.iter().filter(|one| is_simulated(one.reason)).cloned());
     }
     if seen.sign == Sign::NotTls {

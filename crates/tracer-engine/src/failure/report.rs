@@ -243,6 +243,8 @@ pub(super) fn describe(seen: &Sighting, finding: &Finding) -> Failure {
         server_pod: finding.server.as_ref().map(|pod| PodIdentity::of(pod)),
         fix: finding.fix.clone(),
         push_again: finding.push_again.clone(),
+        denied_by: None,
+        server_node: None,
     }
 }
 

@@ -73,6 +73,8 @@ fn time_out(lab: &mut Lab, connection: &Connection) {
 
 fn assert_denied(records: &[Record], cause: Cause, policy: &str) {
     let flow = only(records);
+    let denied_by = flow.failure.as_ref().and_then(|failure| failure.denied_by.as_ref());
+    assert!(denied_by.is_some_and(|field| field.contains(policy)), "{flow:#?}");
     let codes: Vec<_> = flow.verdict.cause_codes().collect();
     assert_eq!((flow.verdict.reason, codes), (Some(Reason::NetworkPolicyDenied), vec![cause.code()]), "{flow:#?}");
     let names_policy = |text: &str| text.contains(&format!("NetworkPolicy {policy} selects"));

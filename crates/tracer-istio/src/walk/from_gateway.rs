@@ -5,7 +5,7 @@
 use super::ambient::is_ambient;
 use super::context::{CallContext, ChosenCluster, HopEndpoint, SourceCapture, SourcePath, Trace, VisibleTarget};
 use super::first_bytes::possible_payload_kinds;
-use super::outcome::{ClientBytes, Component, MaybeKnown, Outcomes};
+use super::outcome::{CallSource, ClientBytes, Component, MaybeKnown, Outcomes};
 use super::{hop, waypoint};
 use crate::mesh::facts::{ObjectKey, Pod};
 use crate::mesh::index::AddressOwner;
@@ -71,24 +71,31 @@ pub(super) fn simulate<T: Trace>(context: &CallContext<'_>, gateway: &ObjectKey,
     }
 }
 
-/// Predicts a connection that a proxy outside the cluster opens to a pod. Returns `false` for any other call. For an
-/// observed flow, the evidence shows whether the client has a mesh certificate.
+/// Follows a connection that a proxy outside the cluster opens to a pod. Returns `false` for any other call.
 pub(super) fn simulate_outside_proxy<T: Trace>(context: &CallContext<'_>, trace: &T, out: &mut Outcomes) -> bool {
-    let is_to_pod = context.is_predicted() && context.destination_pod().is_some_and(|pod| !pod.is_gateway());
+    let is_to_pod = context.destination_pod().is_some_and(|pod| !pod.is_gateway());
     let hello = is_to_pod.then(|| parse_certified_hello(context, &context.call.sends)).flatten();
-    let Some(hello) = hello.filter(|own| own.server_name.as_deref().and_then(ClusterSni::parse).is_some()) else {
-        return false;
+    // An address without a known owner may be that of a new pod.
+    let is_outside = || match context.call.from {
+        CallSource::Ip(ip) => {
+            matches!(context.owner_of(ip.to_canonical()), AddressOwner::External | AddressOwner::Node(_))
+        }
+        CallSource::Pod(_) => false,
     };
-    let mut path =
-        SourcePath::new(context, hello.payloads[0].clone(), trace.clone(), SourceCapture::None(Cause::SourceNotInMesh));
-    path.decisions.delivered_reason = Reason::FromOutsideProxy;
-    let decision = || format!("a proxy of the mesh connects to {}: mesh mTLS", context.to);
-    path.trace.add_step(Component::SourceProxy, decision, || "its server name and its ALPN");
+    let hello = hello.filter(|own| own.server_name.as_deref().and_then(ClusterSni::parse).is_some());
+    let Some(hello) = hello.filter(|_| context.is_predicted() || is_outside()) else { return false };
     let mut endpoints = hop::destination_endpoints(context, context.to, None);
     for endpoint in &mut endpoints {
         endpoint.encryption = HopEncryption::MeshTls;
     }
-    hop::end_at_endpoints(context, &path, VisibleTarget::OriginalDst(context.to), &endpoints, out);
+    // For an observed flow, the evidence chooses among the payloads.
+    for sends in hello.payloads.into_iter().take(if context.is_predicted() { 1 } else { usize::MAX }) {
+        let mut path = SourcePath::new(context, sends, trace.clone(), SourceCapture::None(Cause::SourceNotInMesh));
+        path.decisions.delivered_reason = Reason::FromOutsideProxy;
+        let decision = || format!("a proxy of the mesh connects to {}: mesh mTLS", context.to);
+        path.trace.add_step(Component::SourceProxy, decision, || "its server name and its ALPN");
+        hop::end_at_endpoints(context, &path, VisibleTarget::OriginalDst(context.to), &endpoints, out);
+    }
     true
 }
 

@@ -93,6 +93,7 @@ fn read_enforcement(key: &ObjectKey, data: &PluginValues, values: &mut ValuePars
         ignored_kinds,
         default_deny,
         selects_nodes: read("enable-node-selector-labels") == Some(true),
+        replaces_kube_proxy: read("kube-proxy-replacement") == Some(true),
         ranges_match_pods: data.get("policy-cidr-match-mode").contains("pods"),
         ranges_match_nodes: data.get("policy-cidr-match-mode").contains("nodes"),
         guards_own_node: data.get("allow-localhost") == "policy",

@@ -148,6 +148,7 @@ fn to_public(key: &ConnectionKey, stats: &ConnectionStats) -> SeenConnection {
         reason: reason.map(|reason| reason.code().into()),
         cause: cause.map(|cause| cause.code().into()),
         security: security.code().into(),
+        translated: stats.is_translated,
     }
 }
 
@@ -163,6 +164,7 @@ fn from_public(client: Peer, seen: SeenConnection) -> Option<(DistinctConnection
     let reporter = if reporter == Reporter::Source.code() { Reporter::Source } else { Reporter::Destination };
     let mut stats = ConnectionStats::new(address, count.try_into().unwrap_or(u32::MAX), first, last, verdict);
     stats.last_plaintext = seen.last_plaintext.map_or(stats.last_plaintext, super::seconds);
+    stats.is_translated = seen.translated;
     let connection = DistinctConnection { client, server: to.into(), port, sends: SentBytes::from(sent), uid };
     Some((connection, reporter, stats))
 }

@@ -115,6 +115,8 @@ pub(crate) fn failure(count: u64) -> FlowRecord {
         details: "It was idle for 50 ms.".to_owned(),
         server_pod: None,
         push_again: None,
+        denied_by: None,
+        server_node: None,
         gap: None,
         fix: None,
     };

@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use tracer_api::{Candidate, Example, Problem, Witness};
+use tracer_istio::net::Name;
 
 /// The maximum number of examples for one problem.
 pub(crate) const MAX_EXAMPLES: usize = 8;
@@ -104,8 +105,7 @@ fn to_problem(
 ) -> Option<Problem> {
     let explaining = reports.iter().map(|report| &series[report.explained_by]);
     let Series { newest, .. } = explaining.max_by_key(|series| (series.key.has_failure, series.newest.time))?;
-    let ProblemKey { class, reason, cause, candidates, ended_at, symptom, connecting, traffic, to, gateway_route: _ } =
-        key;
+    let ProblemKey { class, reason, cause, candidates, ended_at, symptom, connecting, traffic, to, .. } = key;
     let RecordTexts { time: _, id, explanation, remedy, failure, gateway, proxy_logs } = newest;
     let failure = failure.as_deref();
     let has_requests = reports.iter().any(|report| report.kind == ReportKind::FailedRequests);
@@ -142,6 +142,7 @@ fn to_problem(
         to,
         hosts: hosts.into_iter().take(MAX_EXAMPLES).cloned().collect(),
         gateway: gateway.clone(),
+        crossed_nodes: find_crossed_nodes(series, reports),
         count: count(series, reports),
         first: reports.iter().map(|report| report.since).min()?,
         last: reports.iter().map(|report| report.time).max()?,
@@ -153,6 +154,14 @@ fn to_problem(
         fix: failure.and_then(|failure| failure.fix.clone()).unwrap_or_default(),
         ..Problem::default()
     })
+}
+
+/// Returns the nodes that the connects of all reports have left or were meant for.
+fn find_crossed_nodes(series: &[Series], reports: &[&Report]) -> BTreeSet<Name> {
+    let keys = reports.iter().map(|report| &series[report.series].key).filter(|key| key.by_source);
+    let pairs =
+        keys.map(|key| key.server_node.iter().flat_map(|far| [far, &key.node]).cloned().collect::<BTreeSet<_>>());
+    pairs.reduce(|shared, own| &shared & &own).unwrap_or_default()
 }
 
 pub(super) fn count(series: &[Series], reports: &[&Report]) -> u64 {

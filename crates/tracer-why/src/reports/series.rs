@@ -78,6 +78,8 @@ pub(crate) struct SeriesKey {
     pub(crate) has_failure: bool,
     /// Such as `503 UC`.
     pub(crate) response: Option<String>,
+    /// The server's node, if the connects have timed out between two nodes.
+    pub(crate) server_node: Option<Name>,
 }
 
 /// The fields that all flows and requests of one problem have in common.
@@ -97,6 +99,8 @@ pub(crate) struct ProblemKey {
     /// For a gateway, the field that ends the calls, and their backends. The host is left out, because a client can
     /// make up any number of hosts.
     pub(crate) gateway_route: Option<(Option<String>, Vec<String>)>,
+    /// The field of a network policy that denies the calls.
+    pub(crate) denied_by: Option<String>,
 }
 
 /// The parts of a record that describe its particular case.
@@ -273,6 +277,7 @@ impl SeriesKey {
             by_source: record.reporter == Reporter::Source.code(),
             has_failure: failure.is_some() || record.is_failure(),
             response: failure.and_then(describe_response),
+            server_node: failure.and_then(|failure| failure.server_node.clone()),
         }
     }
 }
@@ -296,6 +301,7 @@ impl ProblemKey {
                 .filter(|_| record.outcome != FlowOutcome::TimedOut.code())
                 .unwrap_or_else(|| without_unknown_port(record, describe_destination(&record.server))),
             gateway_route: record.gateway.as_ref().map(|own| (own.ended_by.clone(), own.backends.clone())),
+            denied_by: record.failure.as_ref().and_then(|failure| failure.denied_by.clone()),
         }
     }
 }

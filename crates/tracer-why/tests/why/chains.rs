@@ -409,3 +409,35 @@ fn calls_that_break_in_one_replica_after_another_are_the_cause() {
         assert_eq!(world.ask("shop/user").causes[0].path[1].link, Some(link));
     }
 }
+
+#[test]
+fn the_drops_of_two_policies_are_two_problems() {
+    for (second, count) in [("b", 2), ("a", 1)] {
+        let mut world = World::default();
+        for (client, policy) in [("cart", "a"), ("audit", second)] {
+            let mut denied = rejected("network-policy-denied");
+            denied["failure"]["denied_by"] = json!(format!("NetworkPolicy shop/{policy}, spec.egress"));
+            world.calls((client, "db"), (600..NOW, 5), &denied);
+        }
+        assert_eq!(world.ask("shop/db").troubles.len(), count);
+    }
+}
+
+#[test]
+fn timeouts_name_the_nodes_that_they_share() {
+    for (ways, shared) in [
+        ([("n1", "n2"), ("n2", "n1")], Some("between the nodes n1 and n2")),
+        ([("n1", "n3"), ("n2", "n3")], Some("from or to node n3")),
+        ([("n1", "n2"), ("n3", "n4")], None),
+    ] {
+        let mut world = World::default();
+        for (call, (from, to)) in [("cart", "db"), ("audit", "web")].into_iter().zip(ways) {
+            let mut lost = rejected("timed-out");
+            (lost["node"], lost["failure"]["server_node"]) = (json!(from), json!(to));
+            world.calls(call, (600..NOW, 5), &lost);
+        }
+        let texts: Vec<_> = world.ask("").troubles.into_iter().map(|own| own.explanation.trim().to_owned()).collect();
+        let expected = shared.map(|place| format!("The connects of 2 problems time out on their way {place}."));
+        assert_eq!(texts, vec![expected.unwrap_or_default(); 2]);
+    }
+}

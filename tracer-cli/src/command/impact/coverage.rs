@@ -12,6 +12,7 @@ use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Name;
 use tracer_istio::verdict::Cause;
 use tracer_objects::derive::Assumptions;
+use tracer_recording::inventory::{ConnectionStats, Inventory};
 
 /// What the facts lack before the change.
 #[derive(Debug)]
@@ -50,9 +51,11 @@ impl FactsLimits {
     }
 
     /// Adds a gap if a network plugin has translated a connection, and the facts lack the settings of every plugin.
-    pub(super) fn with_translations(mut self, index: &Index, mut causes: impl Iterator<Item = Option<Cause>>) -> Self {
+    pub(super) fn with_translations(mut self, index: &Index, inventory: &Inventory) -> Self {
+        let is_translated =
+            |own: &ConnectionStats| own.is_translated || own.verdict.cause == Some(Cause::SocketLoadBalancing);
         if Kind::PLUGIN_SETTINGS.iter().all(|kind| index.keys(*kind).is_empty())
-            && causes.any(|cause| cause == Some(Cause::SocketLoadBalancing))
+            && inventory.iter().any(|(_, _, stats)| is_translated(stats))
         {
             let gap = Gap::new(
                 GapKind::NetworkPlugin,

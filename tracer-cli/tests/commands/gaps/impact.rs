@@ -267,6 +267,12 @@ fn pods_ask_the_dns_cache_of_their_node() {
     impact(&with_cache, &policy("{ipBlock: {cidr: 192.0.2.1/32}}"), "").assert(1, &["breaks"]);
     impact(&with_cache, &policy("{namespaceSelector: {}}"), "").assert(1, &["gap (lifeline)", "NodeLocal DNSCache"]);
     impact(&without_cache, &policy("{namespaceSelector: {}}"), "").assert(0, &["none"]);
+    for (peer, status, text) in [("podSelector", 1, "cut off from the cluster's DNS"), ("namespaceSelector", 0, "none")]
+    {
+        let spec = format!("{{podSelector: {{}}, ingress: [{{from: [{{{peer}: {{}}}}]}}]}}");
+        let of_servers = object("networking.k8s.io/v1", "NetworkPolicy", "in", &spec).replace("shop", "kube-system");
+        impact(&without_cache, &of_servers, "").assert(status, &[text]);
+    }
 }
 
 #[test]

@@ -149,6 +149,21 @@ fn a_rule_on_dns_is_a_gap_for_other_names() {
 }
 
 #[test]
+fn domain_names_may_filter_the_other_look_ups_although_another_rule_admits_them() {
+    let enabled = cilium("enable-k8s-cluster-network-policy: 'true'");
+    let open = object("networking.k8s.io/v1", "NetworkPolicy", "out", "{egress: [{}], policyTypes: [Egress]}");
+    for (plugin, name, status) in
+        [(&enabled[..], "a.example", 1), (&enabled, "*.cluster.local", 0), ("", "a.example", 0)]
+    {
+        let rule = format!("{{action: Accept, to: [{{domainNames: ['{name}']}}]}}");
+        let spec = format!("{{tier: Admin, priority: 1, subject: {{namespaces: {{}}}}, egress: [{rule}]}}");
+        let names = object("policy.networking.k8s.io/v1alpha2", "ClusterNetworkPolicy", "names", &spec);
+        explain(&(shop() + plugin + &open + &names), GUARD)
+            .assert(status, if status == 0 { &[] } else { &["has domainNames", "web.shop"] });
+    }
+}
+
+#[test]
 fn a_manifest_replaces_the_policy_that_calico_has_stored() {
     let spec =
         |app| format!("{{types: [Ingress], ingress: [{{action: Allow, source: {{selector: app == '{app}'}}}}]}}");

@@ -112,8 +112,13 @@ fn a_translated_call_is_a_gap_if_the_facts_lack_the_plugin() {
     let (_, journal) = run_program(&["observe", "--all", "--tape", TAPE, "-o", "json"], "");
     let mut records = journal.lines().map(|line| serde_json::from_str::<Value>(line).expect("a record"));
     let mut record = records.find(|own| own["reporter"] == "source" && own["reason"] == "passthrough").expect("a call");
-    for cause in [record["cause"].clone(), json!("socket-load-balancing")] {
+    for (cause, says, is_gap) in [
+        (Value::Null, "this address and port are an endpoint of Service data/web", false),
+        (Value::Null, "the client dialled 10.96.0.8:80, which connect() replaced", true),
+        (json!("socket-load-balancing"), "the client probably dialled Service data/web", true),
+    ] {
         record["cause"] = cause;
+        record["evidence"] = json!([{"kind": "service-translated", "leg": "app", "says": says}]);
         let args = [
             "impact",
             "--network-policies",
@@ -126,7 +131,7 @@ fn a_translated_call_is_a_gap_if_the_facts_lack_the_plugin() {
             "json",
         ];
         let (_, text) = run_program(&args, &format!("{record}\n"));
-        assert_eq!(text.contains("the facts lack its settings"), record["cause"] == "socket-load-balancing", "{text}");
+        assert_eq!(text.contains("the facts lack its settings"), is_gap, "{text}");
     }
 }
 

@@ -123,6 +123,11 @@ fn other_clusters_count_unless_the_host_or_the_subset_is_local() {
 #[test]
 fn only_a_change_that_can_break_a_call_to_another_cluster_fails() {
     let block = |cidr| egress(&format!("{{to: [{{ipBlock: {{cidr: {cidr}}}}}]}}"));
+    let edit = |field, value| {
+        let mut service = far("http");
+        *service.pointer_mut(field).unwrap() = value;
+        service
+    };
     let disable = object("security.istio.io/v1", "PeerAuthentication", "shop/off", "spec: {mtls: {mode: DISABLE}}");
     for (before, change, status) in [
         (vec![], rule("far", "trafficPolicy: {tls: {mode: DISABLE}}"), 1),
@@ -133,6 +138,10 @@ fn only_a_change_that_can_break_a_call_to_another_cluster_fails() {
         (vec![], settings(&LOCAL_SHOP.replace("shop", "data")), 0),
         (vec![], config_map("istio-system/istio", "trustDomain: other"), 1),
         (vec![], far("http-new"), 1),
+        (vec![], edit("/spec/selector/app", json!("near")), 1),
+        (vec![], edit("/spec/ports/0/targetPort", json!(8082)), 1),
+        (vec![], edit("/spec/ports/0/targetPort", json!("web")), 1),
+        (vec![], edit("/spec/ports/0/targetPort", json!(8081)), 0),
         (vec![], egress("{ports: [{port: 80}]}"), 1),
         (vec![], egress("{ports: [{port: 8081}]}"), 1),
         (vec![], egress("{ports: [{port: 15443}]}"), 1),

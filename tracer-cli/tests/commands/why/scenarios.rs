@@ -2,7 +2,9 @@
 //! one that judges the scenarios on a cluster.
 
 use super::flow_records::{answer, command};
+use std::collections::BTreeSet;
 use std::fs::{self, File};
+use std::io::Write;
 use std::path::Path;
 use tracer_failure_tests::client_log::{CLIENT_OUTPUT, ClientLog};
 use tracer_failure_tests::grade::grade;
@@ -72,4 +74,37 @@ fn tells_the_truth_about_the_scenarios_on_one_node() {
 fn tells_the_truth_about_each_scenario_of_ambient_mode() {
     let faults = find_faults("ambient-two-nodes", &["client-node.tape", "server-node.tape"], |_, _| true);
     assert!(faults.is_empty(), "{}", faults.join("\n"));
+}
+
+/// Moves the clients of the server's tape to another cluster. The server's node must conclude the same, also for
+/// connections for which the sidecar reuses one to its application.
+#[test]
+fn a_proxy_of_another_cluster_gets_the_answer_of_a_local_one() {
+    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/data/failures/two-nodes");
+    for name in [
+        "control",
+        "healthy-pools",
+        "healthy-rollouts",
+        "rate-limited",
+        "path-denied",
+        "bound-to-localhost",
+        "certificate-expired",
+    ] {
+        let tape = File::open(data.join(name).join("server-node.tape")).and_then(zstd::decode_all).unwrap();
+        let answers = ["\"10.244.1.", "\"198.51.100."].map(|clients| {
+            let mut file = tempfile::NamedTempFile::new().unwrap();
+            for line in str::from_utf8(&tape).unwrap().lines() {
+                let is_event = line.starts_with(r#"{"socket""#);
+                writeln!(file, "{}", if is_event { line.replace("\"10.244.1.", clients) } else { line.into() })
+                    .unwrap();
+            }
+            let answer = answer(&command(&["-o", "json", "--tape"]).arg(file.path()).output().unwrap());
+            let list = |key: &str, field: &str| -> BTreeSet<_> {
+                answer[key].as_array().unwrap().iter().map(|own| own[field].to_string()).collect()
+            };
+            assert!(answer["application_flows"].as_u64() > Some(0), "{name}: {answer}");
+            (list("troubles", "reason"), list("gaps", "code"))
+        });
+        assert_eq!(answers[0], answers[1], "{name}");
+    }
 }

@@ -16,6 +16,7 @@ const FAR_TCP: &str = "10.96.0.6:81";
 const FAR_HOST: &str = "far.shop.svc.cluster.local";
 const WEB_HOST: &str = "web.shop.svc.cluster.local";
 const REMOTE_GATEWAY: &str = "198.51.100.7:15443";
+const REMOTE_NODE_PORT: &str = "198.51.100.6:31443";
 const REMOTE_POD: &str = "198.51.100.8:8080";
 const GATEWAY: &str = "istio-system/east-west-0";
 
@@ -98,7 +99,9 @@ fn a_healthy_call_to_another_cluster_is_routed() {
 
 #[test]
 fn the_client_names_an_east_west_gateway_that_resets() {
-    for (to, peer) in [(FAR_HTTP, REMOTE_GATEWAY), (FAR_TCP, REMOTE_GATEWAY), (FAR_HTTP, REMOTE_POD)] {
+    for (to, peer) in
+        [(FAR_HTTP, REMOTE_GATEWAY), (FAR_TCP, REMOTE_GATEWAY), (FAR_HTTP, REMOTE_NODE_PORT), (FAR_HTTP, REMOTE_POD)]
+    {
         let mut scene = create_scene("*.local");
         let (app, mut upstream) = scene.dial(to, peer);
         scene.lab.wire.establish(&mut upstream);
@@ -107,7 +110,9 @@ fn the_client_names_an_east_west_gateway_that_resets() {
         let flow = scene.give_up(app, ResponseBody::UpstreamConnectionFailure);
         let is_named = flow.verdict.reason == Some(Reason::GatewayHandshakeFailed)
             && [peer, FAR_HOST].iter().all(|word| details(&flow).contains(word));
-        assert_eq!((flow.verdict.class, is_named), (Class::Rejected, peer == REMOTE_GATEWAY), "{flow:#?}");
+        assert_eq!((flow.verdict.class, is_named), (Class::Rejected, peer != REMOTE_POD), "{flow:#?}");
+        assert!(details(&flow).contains(peer), "{flow:#?}");
+        assert!(flow.verdict.candidates.iter().all(|own| own.reason != Reason::NoHealthyUpstream), "{flow:#?}");
     }
 }
 
@@ -133,8 +138,8 @@ fn a_proxy_from_outside_is_routed_only_if_its_call_is_delivered() {
     for is_delivered in [true, false] {
         let mut scene = create_scene("*.local");
         let mut conn = scene.arrive("10.244.1.20:8080", SERVER);
-        scene.lab.wire.send(&mut conn, Sender::Server, &payloads::SERVER_HELLO);
         if is_delivered {
+            scene.lab.wire.send(&mut conn, Sender::Server, &payloads::SERVER_HELLO);
             let mut local = scene.lab.connect_local(SERVER, 8080);
             scene.lab.wire.send(&mut local, Sender::Client, &payloads::http("web"));
             scene.lab.wire.send(&mut local, Sender::Server, &payloads::direct_response(200));
@@ -142,7 +147,7 @@ fn a_proxy_from_outside_is_routed_only_if_its_call_is_delivered() {
             scene.lab.wire.reset(&conn, Sender::Server);
         }
         let flow = scene.first_flow(SERVER);
-        assert_eq!(flow.verdict.class, if is_delivered { Class::MeshRouted } else { Class::Rejected }, "{flow:#?}");
+        assert_eq!(flow.verdict.class, if is_delivered { Class::MeshRouted } else { Class::Undetermined }, "{flow:#?}");
     }
 }
 
@@ -168,7 +173,8 @@ fn a_timeout_names_the_nodes_only_if_they_differ() {
             }
         }
         let flow = scene.time_out(VIP, "10.244.1.20:8080");
-        let text = flow.failure.map(|own| own.details).unwrap_or_default();
+        let (text, node) = flow.failure.map(|own| (own.details, own.server_node)).unwrap_or_default();
+        assert_eq!(node.as_deref(), is_apart.then_some("node-2"));
         assert_eq!((text.contains("from node"), text.contains("to node node-2")), (is_apart, is_apart), "{text}");
     }
 }

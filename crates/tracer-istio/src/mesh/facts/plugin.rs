@@ -51,6 +51,8 @@ pub struct CiliumEnforcement {
     pub ranges_match_nodes: bool,
     /// Whether a policy may select nodes by their labels.
     pub selects_nodes: bool,
+    /// Whether Cilium translates node ports itself, which it does before it applies the client's policies.
+    pub replaces_kube_proxy: bool,
     /// Whether a pod's own node needs a rule.
     pub guards_own_node: bool,
     /// The key `labels` may hide a label from policies if its name contains one of these texts.

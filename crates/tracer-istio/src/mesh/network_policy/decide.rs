@@ -108,6 +108,7 @@ pub(super) fn check_side<'a>(
     if view.is_cilium
         && !is_ingress
         && ends.denial.is_none()
+        && index.cilium().is_none_or(|cilium| !cilium.replaces_kube_proxy)
         && let Some(earlier) = connection
             .before_translation()
             .and_then(|own| check_side(index, &own, direction))

@@ -135,7 +135,7 @@ impl SideCheck<'_> {
     }
 
     /// Returns the rule that denies the connection, or else the list that lacks a rule for it.
-    pub(crate) fn find_denying_field(&self) -> Option<ObjectField> {
+    pub fn find_denying_field(&self) -> Option<ObjectField> {
         let (policy, place) = match self.denying_rule {
             Some(own) => (own.policy, own.describe_place()),
             None => self.policies.first().map(|policy| (*policy, describe_list(policy, self.direction)))?,

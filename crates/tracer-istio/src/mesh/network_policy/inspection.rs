@@ -19,21 +19,22 @@ pub struct WireInspection<'a> {
 impl<'a> WireInspection<'a> {
     pub(super) fn find(view: &SideView<'_>, side: &SideCheck<'a>, admission: &SideDecision<'a>) -> Option<Self> {
         let SideDecision::Admitted(first) = admission else { return None };
-        // Only Cilium merges the rules of a tier.
-        if !view.is_cilium || first.policy.terms.tier != PolicyTier::Default {
-            return first.rule.terms.inspection.as_ref().map(|_| Self {
-                by: *first,
-                is_sure: false,
-                admits_all: false,
-            });
+        let match_rule =
+            |own: PlacedRule<'_>| view.match_rule(own).and(|| match_subject(view.index, own.policy, &side.pod));
+        // Only Cilium merges the rules of a tier. Any other rule that may admit the connection may be the one that does.
+        let is_merged = |own: &PlacedRule<'_>| view.is_cilium && own.policy.terms.tier == PolicyTier::Default;
+        let all = side.policies.iter().flat_map(|policy| PlacedRule::list(policy, side.direction));
+        let mut reached = all.take_while(|own| !std::ptr::eq(own.rule, first.rule)).chain([*first]);
+        let single = reached
+            .find(|own| own.rule.terms.inspection.is_some() && !is_merged(own) && match_rule(*own) != RuleMatch::No);
+        if single.is_some() || !is_merged(first) {
+            return single.map(|by| Self { by, is_sure: false, admits_all: false });
         }
         let rules = || {
             let policies = side.policies.iter().filter(|policy| policy.terms.tier == PolicyTier::Default);
             let rules = policies.flat_map(|policy| PlacedRule::list(policy, side.direction));
             rules.filter(|own| own.rule.terms.action == RuleAction::Allow)
         };
-        let match_rule =
-            |own: PlacedRule<'_>| view.match_rule(own).and(|| match_subject(view.index, own.policy, &side.pod));
         let by = rules().find(|own| own.rule.terms.inspection.is_some() && match_rule(*own) != RuleMatch::No)?;
         let mut found = Self { by, is_sure: match_rule(by) == RuleMatch::Yes, admits_all: false };
         for own in rules() {
@@ -51,12 +52,17 @@ impl<'a> WireInspection<'a> {
 
     /// Returns the sentence for a gap.
     pub(super) fn describe_doubt(&self) -> String {
-        let what = match self.by.rule.terms.inspection.as_deref() {
-            Some(Inspection::Other(field, _)) => field,
-            Some(Inspection::Dns(_)) => "rules.dns",
-            _ => "rules.http",
-        };
-        format!("{} has {what}, which may refuse the call and is not simulated", self.by)
+        format!("{} has {}, which may refuse the call and is not simulated", self.by, name_field(self.by))
+    }
+}
+
+/// Returns the field of a rule that asks for its inspection.
+fn name_field(PlacedRule { policy, rule, .. }: PlacedRule<'_>) -> &'static str {
+    match rule.terms.inspection.as_deref() {
+        Some(Inspection::Other(field, _)) => field,
+        Some(Inspection::Dns(_)) if policy.terms.is_of_cilium() => "rules.dns",
+        Some(Inspection::Dns(_)) => "domainNames",
+        _ => "rules.http",
     }
 }
 
@@ -92,7 +98,8 @@ pub(crate) fn describe_dns_filter(index: &Index, client: &Arc<Pod>, host: Option
     let filter = filter?;
     let check = find_lifelines(index, client, Lifeline::Dns).into_iter().next()?.check(index);
     check.sides.first()?.inspection.filter(|found| !found.admits_all)?;
-    Some(format!("{filter} has rules.dns, which may refuse the look-up of {}", host.unwrap_or("the called name")))
+    let (field, host) = (name_field(filter), host.unwrap_or("the called name"));
+    Some(format!("{filter} has {field}, which may refuse the look-up of {host}"))
 }
 
 /// Returns whether a pattern surely matches a name. `*` stands for a part of one label, and a leading `**` for labels.

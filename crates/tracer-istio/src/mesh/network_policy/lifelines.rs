@@ -161,10 +161,17 @@ pub fn describe_closed_dns_cache(client: &impl fmt::Display) -> String {
     )
 }
 
-/// Without egress policies, only the policies of istiod's namespace are worth a search for the servers.
+/// Returns whether the pod or the servers may have policies, so that a search for the servers is worth its time.
 fn is_guarded(index: &Index, pod: &Pod, lifeline: Lifeline) -> bool {
     !index.selecting_policies(pod, PolicyDirection::Egress).is_empty()
-        || lifeline == Lifeline::Istiod && index.has_policies_for(&index.revision_of(pod).istiod.key.namespace)
+        || match lifeline {
+            Lifeline::Istiod => index.has_policies_for(&index.revision_of(pod).istiod.key.namespace),
+            // These namespaces have pods on every node, so a daemon does not request them on a mere suspicion.
+            Lifeline::Dns => DNS_SERVERS.iter().any(|(namespace, ..)| {
+                let namespace = Name::from(*namespace);
+                index.knows_network_policies(&namespace) && index.has_policies_for(&namespace)
+            }),
+        }
 }
 
 /// Returns the lifelines of a pod that NetworkPolicies surely deny.

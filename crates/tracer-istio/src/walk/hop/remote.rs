@@ -7,7 +7,7 @@ use crate::mesh::facts::{Labels, MtlsMode};
 use crate::mesh::index::{EndpointName, ServiceEndpoint, TlsModeLabel};
 use crate::mesh::peer_authentication::port_mtls_mode;
 use crate::mesh::proxy_scope::ProxyScope;
-use crate::mesh::registry::RegistryService;
+use crate::mesh::registry::{RegistryPort, RegistryService};
 use crate::mesh::xds::client_tls::{HopEncryption, choose_for_endpoint};
 use crate::mesh::xds::cluster::{EAST_WEST_PORT, OutboundCluster, UNKNOWN_PORT};
 use crate::net::{Endpoint, HBONE_PORT, Name};
@@ -62,7 +62,7 @@ pub(in crate::walk) fn add_for_envoy<'a, T: Trace>(
     ways.extend((has_mtls && is_near != Some(true)).then_some((TO_GATEWAY, EAST_WEST_PORT)));
     let mut needs = Vec::new();
     if context.is_predicted() && first == out.len() {
-        needs = list_needs(context, scope, service, &labels, describe_endpoints(cluster));
+        needs = list_needs(context, scope, (service, Some(cluster.port)), &labels, describe_endpoints(cluster));
         let mode = port_mtls_mode(index, scope.mesh, &service.key.namespace, &labels, port);
         let is_refused = !has_mtls && mode.mode == MtlsMode::Strict;
         needs.extend(is_refused.then(|| to_gap(&format!("{} refuses the call, if it applies there too", mode.source))));
@@ -96,7 +96,9 @@ pub(in crate::walk) fn add_for_tunnel<'a, T: Trace>(
         path.decisions.delivered_reason = Reason::AmbientHbone;
     }
     if context.is_predicted() && first == out.len() {
-        needs = list_needs(context, &scope, service, &service.selector, vec!["the label istio.io/global".to_owned()]);
+        let port = path.decisions.cluster.as_ref().map_or(context.to.port, |cluster| cluster.port.number);
+        let parts = vec!["the label istio.io/global".to_owned()];
+        needs = list_needs(context, &scope, (service, service.port(port)), &service.selector, parts);
     }
     let hop = RemoteHop { encryption: HopEncryption::Hbone, ways: vec![(TO_GATEWAY, HBONE_PORT)], needs };
     hop.add_outcomes(context, &path, first, out);
@@ -190,12 +192,22 @@ fn describe_endpoints(cluster: &OutboundCluster<'_>) -> Vec<String> {
     parts
 }
 
+/// Describes what a Service demands of its pods.
+fn describe_pods(service: &RegistryService, port: Option<&RegistryPort>) -> Option<String> {
+    let labels: Vec<_> = service.selector.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let labels = (!labels.is_empty()).then(|| format!("the labels {}", labels.join(",")));
+    let target = port.and_then(|own| own.target.map(|number| number.to_string().into()).or(own.target_name.clone()));
+    let parts: Vec<_> =
+        labels.into_iter().chain(target.map(|port: Name| format!("a listener on port {port}"))).collect();
+    (!parts.is_empty()).then(|| format!("its pods need {}", parts.join(" and ")))
+}
+
 /// Returns the caveats of a call that only other clusters can serve. Their pods have at least these `labels`, and get
 /// this cluster's policies if they share its istiod or its manifests.
 fn list_needs(
     context: &CallContext<'_>,
     scope: &ProxyScope<'_>,
-    service: &RegistryService,
+    (service, port): (&RegistryService, Option<&RegistryPort>),
     labels: &Labels,
     mut parts: Vec<String>,
 ) -> Vec<Caveat> {
@@ -210,6 +222,7 @@ fn list_needs(
         client.template.service_account,
         index.network().map(|network| format!(" from the network {network}")).unwrap_or_default(),
     ))];
+    needs.extend(describe_pods(service, port).map(|pods| to_gap(&format!("if {name} is the same there, {pods}"))));
     let may_select = |selector: Option<&Labels>| {
         selector.into_iter().flat_map(Labels::iter).all(|(key, value)| labels.get(key).is_none_or(|own| own == value))
     };

@@ -2,10 +2,12 @@
 
 use super::spec_value::SpecValue;
 use super::{TRANSPORTS, any_node, doubt_within, select_pods, set_subject};
+use crate::lower::values::to_name;
 use tracer_istio::mesh::facts::{
-    Kind, LabelOperator, LabelOwner, NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, PeerClass, PeerCondition,
-    PolicyOrder, PolicyTier, PortSelection, RuleAction, RuleTerms, Transport,
+    Inspection, Kind, LabelOperator, LabelOwner, NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule, PeerClass,
+    PeerCondition, PolicyOrder, PolicyTier, PortSelection, RuleAction, RuleTerms, Transport,
 };
+use tracer_istio::net::Name;
 
 const ACTIONS: [(&str, RuleAction); 4] = [
     ("Accept", RuleAction::Allow),
@@ -33,25 +35,32 @@ pub(super) fn lower_spec(spec: &SpecValue<'_>, policy: &mut NetworkPolicy) {
     policy.ingress = Some(ingress.items().map(|rule| lower_rule(&rule, "from")).collect());
     for (rule, position) in egress.items().zip(0..=u16::MAX) {
         let [_, _, peers, ..] = rule.fields(rule_fields("to"));
-        let mut has_names = false;
+        let mut patterns = Vec::new();
         for peer in peers.items() {
             let [_, _, nodes, _, names] = peer.fields(PEER_FIELDS);
             policy.terms.names_nodes |= nodes.is_set();
-            has_names |= names.is_set();
+            patterns.extend(names.items().map(|name| to_dns_pattern(name.text())));
         }
-        for mut lowered in has_names.then(admit_lookups).into_iter().chain([lower_rule(&rule, "to")]) {
+        for mut lowered in admit_lookups(patterns).into_iter().chain([lower_rule(&rule, "to")]) {
             lowered.terms.position = Some(position);
             policy.egress.get_or_insert_default().push(lowered);
         }
     }
 }
 
-/// For `domainNames`, Cilium adds a rule that admits the look-ups of these names. It is an uncertain one here.
-fn admit_lookups() -> NetworkRule {
+/// In `domainNames`, a leading `*` stands for any number of labels.
+fn to_dns_pattern(name: &str) -> Name {
+    name.strip_prefix("*.").map_or_else(|| to_name(name), |domain| to_name(&format!("**.{domain}")))
+}
+
+/// For `domainNames`, Cilium adds a rule that admits only the look-ups of these names. It is an uncertain one here.
+fn admit_lookups(patterns: Vec<Name>) -> Option<NetworkRule> {
+    let inspection = Some(Box::new(Inspection::Dns(Some(patterns).filter(|all| !all.is_empty())?)));
     let peer = PeerCondition::All([PeerClass::Pod, PeerClass::AnyForCilium].map(PeerCondition::Is).into());
     let ports = [Transport::Udp, Transport::Tcp]
         .map(|transport| NetworkPort { transport, ports: PortSelection::Range(53, 53) });
-    NetworkRule { peers: vec![NetworkPeer::Matching(peer)], ports: ports.into(), ..NetworkRule::default() }
+    let terms = RuleTerms { inspection, ..RuleTerms::default() };
+    Some(NetworkRule { peers: vec![NetworkPeer::Matching(peer)], ports: ports.into(), terms })
 }
 
 fn rule_fields(side: &str) -> [&str; 5] {

@@ -286,9 +286,12 @@ fn with_cilium_a_client_may_need_a_rule_for_the_node_port() {
         "shop/open, labels: {kubernetes.io/service-name: open}",
         endpoints,
     );
-    for (plugin, ports, expected) in
-        [(config(""), "", Open("node port")), (config(""), "{port: 30432}", Admits), (String::new(), "", Admits)]
-    {
+    for (plugin, ports, expected) in [
+        (config(""), "", Open("node port")),
+        (config(""), "{port: 30432}", Admits),
+        (config("kube-proxy-replacement: 'true'"), "", Admits),
+        (String::new(), "", Admits),
+    ] {
         let rules =
             policy("shop/out", &format!("policyTypes: [Egress], egress: [{{ports: [{{port: 5432}}, {ports}]}}]"));
         check(
