@@ -1,7 +1,9 @@
 //! Explains an observed flow: repeats its simulation, and keeps the outcomes that the evidence left.
 
+use crate::failed_dials::is_failed_dial;
 use crate::network_policy::find_istiod_caveats;
 use crate::record::{FlowRecord, Simulation};
+use crate::socket_balancing::list_translated_calls;
 use tracer_istio::explain::{
     Caller, Explanation, PossibleOutcome, add_new, destination_mtls_mode, find_fact_caveats, merge_outcomes,
     remove_answered_doubts,
@@ -16,25 +18,15 @@ use tracer_istio::walk::outcome::{Caveat, Outcome};
 /// reports the change.
 pub fn explain_flow(index: &Index, flow: &FlowRecord) -> Explanation {
     let FlowRecord { client, server, verdict, ended_at, simulation: Simulation { as_of, remaining, .. }, .. } = flow;
-    let calls = crate::socket_balancing::list_translated_calls(flow);
+    // A connect that failed before its SYN has taken none of the simulated steps.
+    let calls = if is_failed_dial(flow) { Vec::new() } else { list_translated_calls(flow) };
     let is_remaining = |outcome: &Outcome| {
         let cause = outcome.causes.first().copied();
-        if verdict.reason == Some(Reason::FromOutsideProxy) {
-            return outcome.reason == Reason::FromOutsideProxy;
-        }
         remaining.iter().any(|known| known.reason == outcome.reason && known.cause == cause)
     };
     let is_denied = verdict.reason == Some(Reason::NetworkPolicyDenied);
     let explain = if is_denied { walk::explain } else { walk::explain_mesh };
     let mut found: Vec<_> = calls.iter().map(|call| (call, explain(index, call, *as_of))).collect();
-    // Only a prediction takes the mesh certificate for granted that this flow has shown.
-    if verdict.reason == Some(Reason::FromOutsideProxy) {
-        for (call, outcomes) in &mut found {
-            let mut call = (*call).clone();
-            call.circumstances.any_request = true;
-            *outcomes = explain(index, &call, *as_of);
-        }
-    }
     let has_remaining = found.iter().any(|(_, outcomes)| outcomes.iter().any(is_remaining));
     if has_remaining {
         for (_, outcomes) in &mut found {

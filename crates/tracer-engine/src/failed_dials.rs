@@ -27,6 +27,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_WAITING: usize = 4096;
 const MAX_CLIENTS: usize = 4096;
 
+const EVIDENCE: &str = "connect() failed before any SYN";
+
 type Addresses = SmallVec<[IpAddr; 2]>;
 
 #[derive(Debug, Default)]
@@ -101,6 +103,10 @@ impl Engine {
     }
 }
 
+pub(crate) fn is_failed_dial(record: &FlowRecord) -> bool {
+    record.evidence.first().is_some_and(|line| line.text == EVIDENCE)
+}
+
 /// Returns the record of a failed connect from a pod with these addresses.
 fn describe(
     index: &Index,
@@ -141,7 +147,7 @@ fn describe(
     let traffic = traffic_of_connection(&client, &server, true);
     let from = Endpoint::new(client.ip, 0);
     let leg = LegRecord { kind: LegKind::App, client: from, server: dialled, outcome, reset_by: None };
-    let line = EvidenceLine { kind, leg: LegKind::App, text: "connect() failed before any SYN".into() };
+    let line = EvidenceLine { kind, leg: LegKind::App, text: EVIDENCE.into() };
     let cause = lacks_backend.then_some(Cause::NoReadyEndpoint);
     let failure = Some(Box::new(Failure { details, ..Failure::without_answer(at) }));
     Some(FlowRecord { traffic, failure, ..record_at_source(at, [client, server], (reason, cause), leg, line) })

@@ -92,6 +92,7 @@ impl PolicyJudge {
         }
         match find_sign(record) {
             Some(sign) => self.explain_failure(index, record, sign),
+            None if may_be_cut(index, &record.verdict) => self.explain_failure(index, record, ConnectSign::Unanswered),
             None if may_have_timed_out(&record.verdict) => add_candidate(index, record),
             None => self.note_working(index, record),
         }
@@ -292,6 +293,12 @@ fn find_sign(record: &FlowRecord) -> Option<ConnectSign> {
     let has_arrived = record.legs.iter().any(|leg| matches!(leg.kind, LegKind::Inbound | LegKind::Local))
         || matches!(record.ended_at, Some(Component::Application | Component::DestinationProxy));
     sign_of(&record.verdict).filter(|_| !has_arrived)
+}
+
+/// Returns whether a policy may have silenced an open connection. Unlike a firewall, Cilium checks every packet.
+fn may_be_cut(index: &Index, verdict: &Verdict) -> bool {
+    (verdict.reason, verdict.cause()) == (Some(Reason::PacketsLost), Some(Cause::PeerSilent))
+        && index.count_objects(Kind::CiliumConfig) > 0
 }
 
 /// Returns whether a connect that was not seen may have timed out.

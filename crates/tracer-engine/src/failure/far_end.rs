@@ -51,7 +51,7 @@ fn has_other_target(index: &Index, cluster: &EnvoyCluster, peer: Endpoint) -> bo
 pub(crate) fn name_far_end(index: &Index, record: &mut FlowRecord) {
     let is_unconnected = matches!(
         record.verdict.reason,
-        Some(Reason::TimedOut | Reason::Unreachable | Reason::Dropped | Reason::Refused)
+        Some(Reason::TimedOut | Reason::Abandoned | Reason::Unreachable | Reason::Dropped | Reason::Refused)
     );
     if !is_unconnected || record.reporter != Reporter::Source {
         return;
@@ -100,7 +100,8 @@ fn describe_cluster(index: &Index, record: &FlowRecord, peer: Endpoint) -> Optio
 /// Returns the nodes of the client and of the server, if the connect has timed out between two.
 fn find_nodes(index: &Index, record: &FlowRecord, peer: Endpoint) -> Option<[Name; 2]> {
     let Attribution::Pod(client) = &record.client.identity else { return None };
-    let is_lost = record.verdict.reason == Some(Reason::TimedOut) && record.ended_at == Some(Component::Network);
+    let is_lost = matches!(record.verdict.reason, Some(Reason::TimedOut | Reason::Abandoned))
+        && record.ended_at == Some(Component::Network);
     let node = is_lost.then(|| find_node(index, peer, record.simulation.as_of))??;
     (*node != client.node).then(|| [client.node.clone(), node.clone()])
 }

@@ -181,8 +181,9 @@ fn a_connect_without_a_syn_names_its_pod_and_what_the_facts_show() {
         ("198.51.100.7:443", Some((Reason::Unreachable, None))),
         ("2001:db8::7:443", None),
     ] {
-        let records =
-            finish(&mut Engine::new(EngineConfig::default()), facts(lab().cluster.deltas()).chain(refuse(to)));
+        let mut engine = Engine::new(EngineConfig::default());
+        let records = finish(&mut engine, facts(lab().cluster.deltas()).chain(refuse(to)));
+        assert!(records.iter().all(|flow| explain_flow(engine.index(), flow).steps.is_empty()), "no proxy saw {to}");
         let found: Vec<_> =
             records.iter().filter_map(|flow| Some((flow.verdict.reason?, flow.verdict.cause()))).collect();
         assert_eq!(found, expected.as_slice(), "{to}");

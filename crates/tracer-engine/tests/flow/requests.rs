@@ -29,7 +29,9 @@ use tracer_engine::socket::{
     Millis, Payload, Protocol, Reset, ResponseBody, Segment, Socket, SocketChange, SocketEvent, Stall, Unreachable,
 };
 use tracer_engine::{Engine, EngineConfig, Input};
-use tracer_istio::mesh::facts::{ContainerExit, Delta, Fact, LabelSelector, MtlsMode, NetworkPolicy, PodLifecycle};
+use tracer_istio::mesh::facts::{
+    ContainerExit, Delta, Enforcement, Fact, LabelSelector, MtlsMode, NetworkPolicy, PluginConfig, PodLifecycle,
+};
 use tracer_istio::net::{Ktime, NetNs};
 use tracer_istio::verdict::{Cause, Class, Reason, Symptom};
 use tracer_istio::walk::outcome::Component;
@@ -528,6 +530,28 @@ fn a_new_policy_that_cuts_an_open_connection_is_named() {
         let record = scene.only_failure(&[client, SERVER, PLAIN_SERVER]);
         assert_eq!(record.verdict.reason, Some(Reason::NetworkPolicyDenied), "{record:#?}");
         assert!(details(&record).contains("shop/deny"));
+    }
+}
+
+#[test]
+fn without_a_drop_only_cilium_is_taken_to_cut_an_open_connection() {
+    for (has_cilium, is_denied) in [(true, true), (true, false), (false, true)] {
+        let mut scene = Scene::new();
+        let config = PluginConfig {
+            key: key("kube-system/cilium-config"),
+            conflicts: Vec::new(),
+            enforcement: Enforcement::Usual,
+        };
+        scene.lab.cluster.facts.extend(has_cilium.then_some(Fact::CiliumConfig(config)));
+        let socket = scene.plain_call(&payloads::OTHER, &payloads::OTHER).client;
+        let policy = NetworkPolicy::new(key("shop/deny"), LabelSelector::default(), is_denied.then(Vec::new), None);
+        let (at, delta) = (scene.lab.wire.now, Delta::Upsert(Box::new(Fact::NetworkPolicy(policy))));
+        scene.changes.push((at, Input::Facts { at, delta }));
+        scene.lab.wire.advance(4 * SECOND);
+        let stall = Stall { lasted: Millis(3_000), unacknowledged: 40, retransmits: 4, heard: 0, dialogue: None };
+        scene.emit(socket, SocketChange::Stalled(stall));
+        let reason = if has_cilium && is_denied { Reason::NetworkPolicyDenied } else { Reason::PacketsLost };
+        assert_eq!(scene.only_failure(&[PLAIN]).verdict.reason, Some(reason));
     }
 }
 
