@@ -260,16 +260,22 @@ pub(crate) fn run_ambient_tests(workspace: &Workspace) -> Result<Tally> {
     )
 }
 
-/// Runs the Istio calls, the tests of Cilium and generated policies on two nodes, with and without kube-proxy.
+/// Runs the Istio calls, the tests of Cilium, generated policies and the failure scenarios on two nodes, with and without
+/// kube-proxy.
 pub(crate) fn run_cilium_tests(workspace: &Workspace) -> Result<Tally> {
     setup::ensure(workspace, &[Part::MeshPrograms, Part::Bpftool])?;
     let machine = confinement::MachineState::read()?;
     let mut total = Tally::default();
     // Each step needs a new cluster: `test` leaves Services behind, and `cilium` replaces the daemons that saw a pod end.
-    for (network, step) in NetworkArgs::CILIUM_MODES.into_iter().flat_map(|mode| [(mode, "test"), (mode, "cilium")]) {
-        let result = test_on_new_cluster(workspace, 2, network, ClusterContent::MeshAndWorkloads, |kubeconfig| {
-            let mut tally =
-                test_programs::run_and_count(istio_tests(workspace)?.arg(step).arg(kubeconfig), Tally::parse)?;
+    let steps = NetworkArgs::CILIUM_MODES.map(|mode| ["test", "cilium", "failures"].map(|step| (mode, step)));
+    for (network, step) in steps.into_iter().flatten() {
+        let content = if step == "failures" { ClusterContent::Mesh } else { ClusterContent::MeshAndWorkloads };
+        let result = test_on_new_cluster(workspace, 2, network, content, |kubeconfig| {
+            let mut tally = if step == "failures" {
+                run_failure_tests(workspace, &ScenarioArgs::on_cluster(kubeconfig, &["--healthy=60"]))?
+            } else {
+                test_programs::run_and_count(istio_tests(workspace)?.arg(step).arg(kubeconfig), Tally::parse)?
+            };
             // Generated policies come last, because they cut the mesh off from istiod.
             if step == "cilium" {
                 tally += run_policy_tests(workspace, &ScenarioArgs::on_cluster(kubeconfig, &["--cases=20"]))?;

@@ -46,3 +46,28 @@ spec:
   nodeName: node2
   serviceAccountName: app
   containers: [{name: app, image: "localhost/app:1", args: [serve]}]
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: near-shell, namespace: cilium-lab, labels: {app: near-shell, sidecar.istio.io/inject: "false"}}
+spec:
+  nodeName: node1
+  serviceAccountName: app
+  terminationGracePeriodSeconds: 1
+  containers: [{name: app, image: "localhost/busybox:1", command: [sleep, "2147483647"]}]
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: far-shell, namespace: cilium-lab, labels: {app: far-shell, sidecar.istio.io/inject: "false"}}
+spec:
+  nodeName: node2
+  serviceAccountName: app
+  terminationGracePeriodSeconds: 1
+  containers: [{name: app, image: "localhost/busybox:1", command: [sleep, "2147483647"]}]
+---
+apiVersion: v1
+kind: Service
+metadata: {name: empty, namespace: cilium-lab}
+spec:
+  selector: {app: empty}
+  ports: [{name: http, port: 80}]

@@ -1,4 +1,4 @@
-# Each of these policies denies all calls to the pod `web` of cilium-objects.yaml. The tests apply one at a time.
+# Each of these policies denies all calls to the pod `web` or `near` of cilium-objects.yaml. The tests apply one at a time.
 apiVersion: cilium.io/v2
 kind: CiliumNetworkPolicy
 metadata: {name: wrong-port, namespace: cilium-lab, labels: {case: wrong-port}}
@@ -22,3 +22,10 @@ spec:
   priority: 10
   subject: {namespaces: {matchLabels: {kubernetes.io/metadata.name: cilium-lab}}}
   ingress: [{action: Deny, from: [{namespaces: {}}]}]
+---
+apiVersion: cilium.io/v2
+kind: CiliumNetworkPolicy
+metadata: {name: cut-near, namespace: cilium-lab, labels: {case: cut-near}}
+spec:
+  endpointSelector: {matchLabels: {app: near}}
+  ingress: [{}]

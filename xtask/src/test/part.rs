@@ -62,7 +62,7 @@ pub(crate) enum TestPart {
     Istio,
     /// The same on two nodes without pod CIDRs, with Istio's default profile as a named revision in another namespace
     Custom,
-    /// The verdicts, restarts and generated policies with a real Cilium, with and without kube-proxy
+    /// The verdicts, restarts, failed requests and generated policies with a real Cilium, with and without kube-proxy
     Cilium,
     /// Failed requests with a real Istio, and ten minutes of healthy traffic
     Failures,

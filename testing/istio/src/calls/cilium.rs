@@ -1,13 +1,15 @@
 //! Tests mesh-tracer beside a real Cilium: restarts of both, Cilium's kinds of policies, the policies that `impact`
-//! proposes, and socket load balancing in pods.
+//! proposes, a blocked tunnel, and socket load balancing in pods.
 
 use std::collections::BTreeSet;
+use std::io::Read;
+use std::process::Stdio;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use tracer_harness::cilium::{POLICY_KINDS, list_agents, wait_for_policies};
 use tracer_harness::kubectl::join_commands;
-use tracer_harness::processes::poll;
+use tracer_harness::processes::{ChildProcess, poll};
 use tracer_harness::tally::Tally;
 
 use super::strict::call_during;
@@ -30,6 +32,13 @@ mesh  cilium-lab/client  web.cilium-lab:9000        tcp   timeout|closed  reject
 const SERVICE_CALL: &str = "vip  cilium-lab/client  web.cilium-lab:80  http  200 mTLS  mesh-routed service-vip";
 /// A call that no other test makes.
 const UNSEEN_CALL: &str = "unseen  cilium-lab/far  cilium-lab/near:8080  http  timeout  rejected network-policy-denied";
+/// Calls from the second node to the first.
+const TUNNEL_CALLS: &str = "
+plain  cilium-lab/far     cilium-lab/near:8080         http  timeout         rejected abandoned
+mesh   cilium-lab/client  service:cilium-lab/web:9000  tcp   timeout|closed  rejected timed-out
+";
+/// The number of connects to a Service without a backend.
+const EMPTY_CONNECTS: u64 = 20;
 /// The names of the policies in `cilium-policies.yaml`, each with the cause of its drops.
 const POLICIES: [(&str, &str); 3] =
     [("wrong-port", "policy-ingress"), ("deny-web", "policy-egress"), ("admin-denial", "policy-ingress")];
@@ -58,6 +67,9 @@ pub(crate) fn check_cilium(mesh: &IstioMesh<'_>) -> Result<Tally> {
         tally.run_item(&format!("a drop names the policy {policy}"), || test.check_policy(policy, cause));
         test.delete_policies()?;
     }
+    tally.run_item("a policy that cuts an open connection is named", || test.check_cut_connections());
+    test.delete_policies()?;
+    tally.run_item("a blocked tunnel names its nodes", || test.check_blocked_tunnel());
     tally.run_item("a call that socket load balancing breaks names the setting", || test.check_socket_balancing());
     mesh.kubectl.run(&["delete", "namespace", "cilium-lab"])?;
     Ok(tally)
@@ -94,6 +106,61 @@ impl CiliumTest<'_> {
         Ok(String::new())
     }
 
+    /// Denies the connections of two clients that keep sending requests, one of them from the server's node.
+    fn check_cut_connections(&self) -> Result<String> {
+        let (_, server) = self.addresses.get("cilium-lab/near").context("no pod near")?;
+        let script = format!(
+            r"while printf 'GET / HTTP/1.1\r\nHost: near\r\n\r\n'; do sleep 1; done | timeout 90 nc {server} 8080"
+        );
+        let mut clients = Vec::new();
+        for pod in ["near-shell", "far-shell"] {
+            let mut exec = self.mesh.kubectl.command(&["exec", "-n=cilium-lab", pod, "--", "sh", "-c", &script]);
+            exec.stdout(Stdio::piped());
+            let mut client = ChildProcess::start(exec)?;
+            client.child.stdout.as_mut().context("no pipe")?.read_exact(&mut [0]).context("the call got no answer")?;
+            clients.push((pod, client));
+        }
+        self.mesh.kubectl.run(&["apply", "-f=cilium-policies.yaml", "-l=case=cut-near"])?;
+        for (pod, _) in &clients {
+            self.wait_for_problem(pod, |problem| {
+                problem["reason"] == "network-policy-denied" && problem["explanation"].to_string().contains("cut-near")
+            })?;
+        }
+        Ok(String::new())
+    }
+
+    /// Drops the packets of VXLAN on the second node.
+    fn check_blocked_tunnel(&self) -> Result<String> {
+        let agents =
+            ["get", "pods", "-n=kube-system", "-l=k8s-app=cilium", "--field-selector=spec.nodeName=node2", "-o=name"];
+        let agent = self.mesh.kubectl.run(&agents)?;
+        let change_rule = |action| {
+            let rule = ["iptables", action, "INPUT", "-p", "udp", "--dport", "8472", "-j", "DROP"];
+            self.mesh.kubectl.run(&[&["exec", "-n=kube-system", agent.trim(), "--"][..], &rule].concat())
+        };
+        change_rule("-I")?;
+        let result = self.check_verdicts(&parse_calls(TUNNEL_CALLS));
+        change_rule("-D")?;
+        result?;
+        self.check_answer(
+            &["why", "-A", "-n=cilium-lab", "-o=json"],
+            "on their way between the nodes node1 and node2",
+        )?;
+        // The proxies of the second node have lost istiod and DNS meanwhile.
+        poll(|| self.check_verdicts(&parse_calls(SERVICE_CALL)).ok()).context("the tunnel does not work again")?;
+        Ok(String::new())
+    }
+
+    /// Waits until `why` has such a problem for a pod.
+    fn wait_for_problem(&self, pod: &str, is_wanted: impl Fn(&Value) -> bool) -> Result<()> {
+        let mut answer = Value::Null;
+        let found = poll(|| {
+            answer = self.mesh.ask(&["why", "-A", &format!("cilium-lab/{pod}"), "-o=json"]).ok()?;
+            answer["troubles"].as_array()?.iter().any(&is_wanted).then_some(())
+        });
+        found.with_context(|| format!("`why` lacks the problem of {pod}: {answer}"))
+    }
+
     /// Turns socket load balancing on for pods, and off again. On a cluster with kube-proxy, Cilium attaches its first
     /// programs to the cgroup only now, after those of mesh-tracer.
     fn check_socket_balancing(&self) -> Result<String> {
@@ -113,6 +180,14 @@ impl CiliumTest<'_> {
         for question in [&explain[..], &["why", "-A", "--details", "cilium-lab/client"]] {
             self.check_answer(question, "bpf-lb-sock-hostns-only")?;
         }
+        let (_, empty) = self.addresses.get("service:cilium-lab/empty").context("no Service empty")?;
+        let script = format!("for _ in $(seq {EMPTY_CONNECTS}); do ! nc {empty} 80 -e true || exit 1; done");
+        self.mesh.kubectl.run(&["exec", "-n=cilium-lab", "far-shell", "--", "sh", "-c", &script])?;
+        self.wait_for_problem("far-shell", |problem| {
+            problem["cause"] == "no-ready-endpoint"
+                && problem["ended_at"] == "source"
+                && problem["count"] == EMPTY_CONNECTS
+        })?;
         Ok(String::new())
     }
 
