@@ -413,13 +413,16 @@
   reproduced: "lookup api.example.test.* no such host"
   expect: dns-name-not-found/outside-name
 
-# A NetworkPolicy admits only TCP. The lab's network plugin enforces no policy, so a rule in the pod drops the answers.
+# A NetworkPolicy admits only TCP, once the sidecar has found istiod. The lab's plain network enforces no policy, so a
+# rule in the pod drops the answers.
 - name: dns-denied
   no_old_connection: a failed look-up precedes its connection
   objects:
   - kind: NetworkPolicy
-    spec: {podSelector: {matchLabels: {app: client}}, policyTypes: [Egress], egress: [{ports: [{protocol: TCP}]}]}
+    spec: {podSelector: {matchLabels: {app: client}}, policyTypes: [Egress], egress: [{}]}
   steps:
+  - 'kubectl patch networkpolicy server --type=merge -p={"spec":{"egress":[{"ports":[{"protocol":"TCP"}]}]}}'
+  - sleep 3
   - iptables client -A INPUT -p udp --sport 53 -j DROP
   - lookup -with=go -timeout=3s 1xserver
   # A question that comes 5 s after an unanswered one counts as its repetition. The pauses keep them further apart.

@@ -21,6 +21,9 @@ securityContext:
     ciliumAgent: [CHOWN, KILL, NET_ADMIN, NET_RAW, IPC_LOCK, SYS_ADMIN, DAC_OVERRIDE, FOWNER, SETGID, SETUID]
     cleanCiliumState: [NET_ADMIN, SYS_ADMIN]
 
+# By default, Cilium lets pods probe for the MTU. That mends the scenario `mtu-black-hole` before a request fails.
+pmtuDiscovery: {packetizationLayerPMTUDMode: disabled}
+
 # The image has neither Cilium's Envoy nor the program that answers health checks.
 envoy: {enabled: false}
 endpointHealthChecking: {enabled: false}
