@@ -34,7 +34,6 @@ use tracer_api::{
     AnalyzeAnswer, Coverage, DerivedCallImpact, Finding, Gap, ObjectImpact, RenderImpact, Severity, VERSION,
 };
 use tracer_istio::gap::GapKind;
-use tracer_istio::gateway_calls::ExposedHosts;
 use tracer_istio::impact::{AccessLoss, Effect, ServerComparison, find_access_losses, hide_policies};
 use tracer_istio::mesh::facts::PolicyDirection;
 use tracer_istio::mesh::index::Index;
@@ -99,8 +98,7 @@ pub(crate) fn judge(
     gaps::add_gaps([&base.seen, &new.seen], &judged, &reach, &mut coverage);
     coverage.extend(unverified);
     coverage.extend(changes::find_node_policies(changes, [&base.index, &new.index]));
-    let unexposed = ExposedHosts::new(&base.index).describe_losses(&ExposedHosts::new(&new.index));
-    coverage.extend(unexposed.into_iter().map(|says| Gap::new(GapKind::Gateway, says)));
+    coverage.extend(changes::find_border_changes(changes, [&base.index, &new.index]));
     coverage.extend(describe_unknown(&calls, &findings));
     coverage.extend(describe_other_losses(&losses, &ports));
     for note in analysis.coverage.notes() {

@@ -35,7 +35,7 @@ pub(crate) use unresolved::explain_unresolved;
 
 use crate::evidence::{CollectContext, Evidence, EvidenceList, awaits_http_answer, collect};
 use crate::flow::{
-    FlowView, LegSocket, MAX_CONNECT_TIME, ProxyLookalike, SocketRole, TunnelledEnd, is_inbound_passthrough,
+    FlowView, LegSocket, MAX_CONNECT_TIME, ProxyLookalike, Side, SocketRole, TunnelledEnd, is_inbound_passthrough,
     is_nodes_own_client,
 };
 use crate::record::Reporter;
@@ -297,6 +297,8 @@ impl Classifier {
             hints.in_init_container =
                 init_container::latest_version(index, pod).running_early_init_container().is_some();
         }
+        hints.ended_after_hello = flow.root.reset_by() == Some(Side::Server)
+            && evidence.contains(&Evidence::AppMeshTls { continued: Some(false) });
         if flow.legs().any(|leg| leg.may_be_refused) {
             hints.add_possible_refusal();
         }

@@ -221,7 +221,7 @@ fn explain_silence(index: &Index, event: &LookupEvent, pod: Option<&Arc<Pod>>) -
     if connections.is_empty() {
         let cut = find_cut_lifelines(index, pod).into_iter().find(|cut| !cut.is_of_istiod())?;
         let details = format!("{}, and no rule admits UDP port {}.", cut.policies, cut.port);
-        return found(Cause::PolicyEgress, details, None);
+        return found(cut.cause, details, None);
     }
     // kube-proxy may have chosen any endpoint, so one denied endpoint explains the failure.
     let check = connections.iter().map(|one| one.clone().check(index)).find(|check| check.denial().is_some())?;

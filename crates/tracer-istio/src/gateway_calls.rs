@@ -1,13 +1,11 @@
 //! The ways into the mesh: the gateways that serve a host, and a call for each of their routes.
 
 mod destinations;
-mod exposed;
 mod in_mesh;
 mod sample;
 mod shadows;
 
 pub use destinations::{DestinationCheck, DestinationFault};
-pub use exposed::ExposedHosts;
 pub use in_mesh::{MeshRouteCall, MeshRouteCalls, find_mesh_route_calls};
 pub use shadows::{ShadowedRule, find_shadowed_rules};
 

@@ -11,10 +11,12 @@
 //! 8. The module `routes` judges the routes of gateways by derived calls.
 //! 9. The module `migration` reviews the move of a namespace to ambient mode.
 //! 10. The module `access` compares policies for the clients that no call shows.
+//! 11. The module `border` compares what other clusters depend on.
 
 mod access;
 mod blame;
 mod applied;
+mod border;
 mod change;
 mod connection;
 mod istiod;
@@ -30,6 +32,7 @@ mod tracked;
 
 pub use access::{AccessLoss, ServerComparison, find_access_losses, hide_policies};
 pub use blame::describe_network_cause;
+pub use border::BorderState;
 pub use change::{ChangedObject, InvalidChange, ObjectAction, is_unsimulated};
 pub use connection::{
     DistinctConnection, Peer, SentBytes, SentKind, UnresolvedPeer, WorkloadPods, restore_ended_pods, restore_replicas,

@@ -13,6 +13,7 @@ pub use search::FieldMark;
 pub(crate) use search::digest;
 
 use crate::any_format::with_any_format;
+use crate::schema::Shape;
 use search::FieldSearch;
 use table::{FieldEffect, FieldRow, TABLE};
 use tracer_istio::mesh::facts::{FieldScope, UnsimulatedField};
@@ -28,6 +29,17 @@ pub(crate) fn mark_spec<'de>(kind: &'static str, object: impl serde::Deserialize
 /// Returns the marks for the settings in a ConfigMap.
 pub(crate) fn mark_settings(type_name: &'static str, settings: &serde_json::Value) -> Vec<FieldMark> {
     FieldSearch::in_settings(type_name, "", settings).marks
+}
+
+/// Returns the marks for the text of the key `meshNetworks`. The default has an empty map of networks.
+pub(crate) fn mark_networks(text: &str) -> Vec<FieldMark> {
+    let networks = match crate::yaml::parse_embedded(text) {
+        Ok(tree) => Shape::ANY.convert_settings(&tree)["networks"].clone(),
+        Err(_) => text.into(),
+    };
+    let is_empty = networks.as_object().is_some_and(serde_json::Map::is_empty);
+    let settings = serde_json::json!({"networks": if is_empty { serde_json::Value::Null } else { networks }});
+    FieldSearch::in_settings("MeshNetworks", "meshNetworks", &settings).marks
 }
 
 pub(crate) fn is_known_field(type_name: &str, field: &str) -> bool {

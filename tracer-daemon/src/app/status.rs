@@ -301,9 +301,7 @@ impl DaemonStatus {
         let istio = index.control_planes().map(version).collect();
         self.with_state(|state| {
             state.istio = istio;
-            let is_read = |kind| index.count_objects(kind) > 0 && index.unread_objects(kind).len() == 0;
-            state.plugin_exempts_pods =
-                Kind::PLUGIN_SETTINGS.into_iter().any(is_read) && index.socket_balancer().is_none();
+            state.plugin_exempts_pods = index.balances_only_nodes();
             let has_changed = state.mesh.update(index, self.facts_files.get().is_some());
             let Some(known) = state.facts.get(&Kind::MeshConfig).filter(|known| known.synced) else { return };
             let problem = state.mesh.problem();

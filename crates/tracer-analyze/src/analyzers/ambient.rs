@@ -6,13 +6,10 @@ use crate::check::FindingCheck;
 use crate::evidence::Evidence;
 use crate::report::{AnalysisReport, new_finding};
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use tracer_api::{Finding, Severity};
-use tracer_istio::mesh::facts::{Enrolment, Pod};
-use tracer_istio::mesh::index::Index;
-use tracer_istio::mesh::network_policy::{WireConnection, WireEnd};
+use tracer_istio::mesh::facts::Enrolment;
+use tracer_istio::mesh::network_policy::describe_closed_probe;
 use tracer_istio::mesh::waypoint::Bypass;
-use tracer_istio::net::PROBE_ADDRESSES;
 use tracer_istio::verdict::{Cause, Reason, reason_text};
 
 /// Adds a hint for each workload whose probes may be dropped, and for each Service whose waypoint's policies do not
@@ -55,10 +52,4 @@ pub(super) fn report_findings(evidence: &Evidence<'_>, report: &mut AnalysisRepo
         }
     }
     Vec::new()
-}
-
-fn describe_closed_probe(index: &Index, pod: &Arc<Pod>, port: u16) -> Option<String> {
-    let (from, to) = (WireEnd::Outside(PROBE_ADDRESSES[0]), WireEnd::of_pod(pod, None));
-    let check = WireConnection::tcp(from, to, port).check(index);
-    Some(check.describe_denial(index, check.sides.iter().find(|side| side.misses_probes())?))
 }

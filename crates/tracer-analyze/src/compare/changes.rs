@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use tracer_api::Gap;
 use tracer_api::ObjectName;
 use tracer_istio::gap::GapKind;
-use tracer_istio::impact::ObjectAction;
+use tracer_istio::impact::{BorderState, ObjectAction};
 use tracer_istio::mesh::facts::{Kind, Labels, ObjectKey};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Name;
@@ -92,6 +92,21 @@ pub(super) fn find_node_policies(changes: &[ObjectDifference<'_>], indexes: [&In
         })
     };
     changes.iter().filter_map(describe).collect()
+}
+
+/// Returns a gap for each change of what other clusters depend on.
+pub(super) fn find_border_changes(changes: &[ObjectDifference<'_>], indexes: [&Index; 2]) -> Vec<Gap> {
+    let [before, after] = indexes.map(|index| BorderState::new(index, NOW));
+    let secrets = changes.iter().filter(|own| own.object.kind() == "Secret").filter_map(|own| {
+        let ObjectDifference { object, former, .. } = own;
+        let has_same_data =
+            |old: &SourceObject| ["data", "stringData"].iter().all(|key| old.value[key] == object.value[key]);
+        let find_label = |own: &SourceObject| own.value["metadata"]["labels"]["istio/multiCluster"].clone();
+        let is_same = former.is_some_and(|old| has_same_data(old) && find_label(old) == find_label(object));
+        let key = ObjectKey { namespace: object_name(object.namespace()), name: object_name(object.name()) };
+        before.describe_secret(&key, object.value["type"] == "kubernetes.io/tls").filter(|_| !is_same)
+    });
+    before.describe_changes(&after).into_iter().chain(secrets).map(|says| Gap::new(GapKind::Change, says)).collect()
 }
 
 /// Returns whether `new` differs from `old` only by further items at the ends of lists.

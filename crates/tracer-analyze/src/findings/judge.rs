@@ -41,6 +41,18 @@ pub(super) fn judge<'c>(
         for caveat in explanation.caveats.iter().filter(|caveat| !matches!(caveat, Caveat::CutLifeline(_))) {
             report.add_caveat(is_gap(caveat, call, way, &explanation.verdict), caveat);
         }
+        if explanation.verdict.class != Class::Rejected
+            && let Some(setting) = index.socket_balancer()
+            && explanation.caveats.contains(&Caveat::Note(GapKind::NetworkPlugin, setting.describe()))
+        {
+            let says = format!("calls to Services lose mutual TLS or their routes: {}", setting.describe_effect());
+            let gap = Gap::new(GapKind::NetworkPlugin, says).with_remedy(&format!("set {}", setting.repair));
+            report.add_gap_for(Vec::new(), gap);
+            if explanation.verdict.candidates.iter().all(|own| own.reason.class() != Class::Rejected) {
+                is_sure = false;
+                continue;
+            }
+        }
         if let Some(rule) = call.rule() {
             let outcomes = walk(index, &way.call, NOW);
             if outcomes.iter().all(|outcome| routes::is_intended(rule, outcome)) {

@@ -76,6 +76,8 @@ pub(super) struct DeviationHints {
     /// without an answer, or a proxy answered 503.
     may_be_unreached: bool,
     app_mtls: bool,
+    /// Whether the server ended a connection with the ClientHello of a mesh proxy before it sent any data.
+    pub(super) ended_after_hello: bool,
     no_payload: bool,
     /// Whether there may be an answer that the probes did not read. If a proxy on the path parses HTTP, this answer may
     /// be an error from that proxy.
@@ -270,6 +272,9 @@ impl DeviationHints {
             if path.reaches_envoy() {
                 deviations.push(Deviation::NoCertificate);
             }
+        }
+        if self.ended_after_hello && outcome.reason == Reason::FromOutsideProxy && path.reaches_envoy() {
+            deviations.push(Deviation::NoCertificate);
         }
         if self.no_payload {
             deviations.push(Deviation::NoPayload);

@@ -93,6 +93,10 @@ pub fn review_migration(facts: &mut ChangedFacts<'_>, namespace: &Name, calls: &
     let (changes, served) = plan_waypoints(facts.trial.nested(), needed.cloned().collect(), as_of);
     for loss in &mut losses {
         loss.is_kept &= !loss.services.is_empty() && loss.services.is_subset(&served);
+        if let Some(setting) = facts.trial.socket_balancer().filter(|_| loss.is_kept) {
+            (loss.is_kept, loss.says) =
+                (false, format!("{} Calls skip the waypoint: {}.", loss.says, setting.describe()));
+        }
     }
     pods.sort_by_key(|pod| find_services(&facts.trial, pod).any(|service| served.contains(&service.key)));
     Migration { losses, changes, restarts: pods.iter().map(|pod| Restart::new(pod, None)).collect() }

@@ -5,6 +5,7 @@ use crate::mesh::index::{AddressOwner, Index};
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::{RegistryService, ServiceRegistry};
 use crate::net::{Endpoint, Ktime, Name};
+use crate::verdict::Reason;
 use crate::walk::outcome::{HopTarget, Outcome};
 use smallvec::SmallVec;
 use std::fmt;
@@ -62,6 +63,8 @@ impl Reach {
             let addresses = match &hop.to {
                 HopTarget::OriginalDst(address) => std::slice::from_ref(address),
                 HopTarget::OneOf(addresses) => addresses,
+                // ztunnel's tunnel leads to the same Service in another cluster.
+                HopTarget::Unknown if outcome.reason == Reason::AmbientHbone && cluster.is_none() => &[],
                 HopTarget::Unknown => {
                     let services = cluster.into_iter().flat_map(|cluster| index.services_named(&cluster.host));
                     let is_entry = |service: &RegistryService| service.registry == ServiceRegistry::ServiceEntry;

@@ -4,7 +4,7 @@
 
 use super::{CallChange, CallPrediction, ChangedFacts, Effect, EffectDoubt, TrackedCall};
 use crate::gap::GapKind;
-use crate::gateway_calls::{ExposedHosts, RouteCall, find_route_calls};
+use crate::gateway_calls::{RouteCall, find_route_calls};
 use crate::mesh::facts::{Kind, ObjectKey};
 use crate::mesh::gateway::ObjectField;
 use crate::mesh::gateway::certificate::list_certificates;
@@ -20,7 +20,6 @@ use rustc_hash::FxHashSet as HashSet;
 pub struct GatewayState {
     calls: Vec<RouteCall>,
     pub orphans: Vec<Orphan>,
-    pub exposed: ExposedHosts,
     /// The Secrets that the servers use, each with its Gateway.
     pub certificates: Vec<(ObjectField, ObjectKey)>,
 }
@@ -58,12 +57,7 @@ pub struct RouteChange {
 impl GatewayState {
     pub fn new(index: &Index, as_of: Ktime) -> Self {
         let certificates = list_certificates(index, as_of);
-        Self {
-            calls: find_route_calls(index, as_of),
-            orphans: find_orphans(index, as_of),
-            exposed: ExposedHosts::new(index),
-            certificates,
-        }
+        Self { calls: find_route_calls(index, as_of), orphans: find_orphans(index, as_of), certificates }
     }
 }
 

@@ -8,6 +8,7 @@ mod describe;
 mod inspection;
 mod lifelines;
 mod matching;
+mod probes;
 
 pub(crate) use decide::{find_enforcement, follows_network_policies, is_baseline_of_cilium, sort_by_rank};
 pub use inspection::WireInspection;
@@ -18,6 +19,7 @@ pub use lifelines::{
 };
 pub(crate) use lifelines::{XDS_PORT, describe_lifeline_doubt, find_lifelines, has_dns_cache};
 pub(crate) use matching::{may_name_client, may_select};
+pub use probes::{describe_closed_probe, find_closed_probes};
 
 use super::facts::{Enrolment, Kind, NetworkPolicy, NetworkRule, ObjectKey, Pod, PolicyDirection, Transport};
 use super::index::{AddressOwner, Index, SelectingPolicies};
@@ -119,6 +121,8 @@ pub enum PolicyDoubt {
     IgnoredKind(Kind),
     /// Cilium 1.20 can do this, although Kubernetes specifies otherwise.
     CiliumDiffers(&'static str),
+    /// Without this setting, Cilium refuses a policy that has this.
+    Refused(&'static str, &'static str),
     /// Cilium may hide this label from policies.
     HiddenLabel(Name),
 }
@@ -278,6 +282,7 @@ impl SideCheck<'_> {
                         PolicyDoubt::Unsimulated(_)
                             | PolicyDoubt::UnknownTier(_)
                             | PolicyDoubt::CiliumDiffers(_)
+                            | PolicyDoubt::Refused(..)
                             | PolicyDoubt::HiddenLabel(_)
                     )
                 )

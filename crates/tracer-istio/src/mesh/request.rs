@@ -194,6 +194,17 @@ fn compile_regex(regex: &str) -> Option<Regex> {
     RegexBuilder::new(&format!("^(?:{regex})$")).size_limit(MAX_REGEX_SIZE).build().ok()
 }
 
+/// Returns `false` for a text that Go surely refuses as a regular expression, such as `*` or `/a(`.
+pub fn may_be_regex(text: &str) -> bool {
+    use regex_syntax::ast::ErrorKind::{ClassUnclosed, GroupUnclosed, GroupUnopened, RepetitionMissing};
+    // Go has quoted texts and literal braces.
+    text.contains(['{', '\\'])
+        || text.contains("[[")
+        || !regex_syntax::ast::parse::Parser::new().parse(text).is_err_and(|error| {
+            matches!(error.kind(), ClassUnclosed | GroupUnclosed | GroupUnopened | RepetitionMissing)
+        })
+}
+
 /// Returns whether all conditions match. A single mismatch decides, even if other results are unknown.
 pub(crate) fn all_match(conditions: impl IntoIterator<Item = MaybeMatch>) -> MaybeMatch {
     let mut result = Some(true);

@@ -174,7 +174,7 @@ impl<'a> LeftOutParts<'_, 'a> {
             }
             FieldScope::Address => self.decisions.cluster.is_none() && field.address() == Some(call.to.ip),
             // The module `plugin` describes it.
-            FieldScope::PluginBalancer => false,
+            FieldScope::PluginBalancer | FieldScope::Border => false,
             FieldScope::OtherRevision => {
                 field.subject.as_ref().is_none_or(|name| !self.context.index.has_revision(self.pod, name))
             }

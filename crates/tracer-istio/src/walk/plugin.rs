@@ -7,7 +7,7 @@ use super::{hop, source};
 use crate::gap::GapKind;
 use crate::mesh::facts::{FieldScope, Kind};
 use crate::mesh::index::Index;
-use crate::mesh::network_policy::{WireConnection, WireEnd};
+use crate::mesh::network_policy::{SideCheck, WireConnection, WireEnd};
 use crate::mesh::plugin::{PluginConflict, PluginSetting, describe_withheld_settings, find_pod_conflicts};
 use crate::net::Ktime;
 use crate::verdict::{Cause, Causes, Class, Reason, cause_rows};
@@ -140,6 +140,15 @@ fn describe_global_service(context: &CallContext<'_>, outcome: &Outcome) -> Opti
         "but the mesh's proxy chooses only among the endpoints that istiod knows"
     };
     let text = format!("{} sets {}, {effect}", service.display_name(), field.path);
+    // A selector for pods matches those of the own cluster.
+    let denial = context.source.zip(context.forwarded_port()).filter(|_| is_by_plugin).and_then(|(pod, (_, port))| {
+        let check =
+            WireConnection::tcp(WireEnd::of_pod(pod, None), WireEnd::Unresolved, port.target?).check(context.index);
+        check.possible_denial().map(SideCheck::describe_policies)
+    });
+    if let Some(policies) = denial {
+        return Some(Caveat::NetworkPolicy(format!("{text}, and the client may not be admitted to it: {policies}")));
+    }
     let is_open = is_by_plugin && outcome.reason.class() == Class::Rejected;
     Some(if is_open { Caveat::Unsimulated(text) } else { Caveat::Note(GapKind::Unsimulated, text) })
 }

@@ -3,11 +3,13 @@
 use super::table::{FieldContent, FieldEffect, FieldRow, FieldTable, TABLE};
 use serde_json::Value;
 use std::collections::{BTreeSet, HashSet};
+use tracer_istio::mesh::facts::FieldScope;
 
 /// The types of the table that are not the `spec` of a kind, each with its name in the docs.
-const OTHER_ROOTS: [(&str, &str); 8] = [
+const OTHER_ROOTS: [(&str, &str); 9] = [
     ("DefaultConfig", "`defaultConfig` and `proxy.istio.io/config`"),
     ("MeshConfig", "MeshConfig"),
+    ("MeshNetworks", "`meshNetworks`"),
     ("IstiodEnvironment", "the variables of istiod"),
     ("Injector", "the injector's ConfigMap"),
     ("InjectionTemplate", "a template of the injector"),
@@ -66,7 +68,12 @@ pub fn list_unsimulated_rows(kinds: &[&'static str]) -> Vec<UnsimulatedRow> {
             let FieldEffect::NotSimulated(scope) = *effect else { continue };
             match rows.iter_mut().find(|row| (row.owner, row.note) == (owner, note)) {
                 Some(row) => row.paths.push(path),
-                None => rows.push(UnsimulatedRow { owner, paths: vec![path], note, is_marked: scope.is_some() }),
+                None => rows.push(UnsimulatedRow {
+                    owner,
+                    paths: vec![path],
+                    note,
+                    is_marked: scope.is_some_and(|own| own != FieldScope::Border),
+                }),
             }
         }
     }

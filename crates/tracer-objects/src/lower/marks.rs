@@ -28,9 +28,8 @@ pub(super) fn find_unsimulated(object: &Object) -> Vec<UnsimulatedField> {
         field.subject = labels.get("istio.io/rev").map(|revision| to_name(revision));
     }
     if let Object::Service(service) = object {
-        fields.extend(
-            find_external_addresses(service).chain(find_source_ranges(service)).chain(find_global_mark(service)),
-        );
+        fields.extend(find_external_addresses(service).chain(find_source_ranges(service)));
+        fields.extend(find_global_mark(service).into_iter().chain(find_network_mark(service)));
     }
     fields
 }
@@ -41,6 +40,13 @@ fn find_global_mark(service: &Service) -> Option<UnsimulatedField> {
         let (path, scope) = ("metadata.annotations[service.cilium.io/global]".into(), FieldScope::PluginBalancer);
         UnsimulatedField { path, is_known: true, scope, digest: 0, subject: None }
     })
+}
+
+/// Returns the mark for a Service that istiod takes for the east-west gateway of a network.
+fn find_network_mark(service: &Service) -> Option<UnsimulatedField> {
+    let digest = digest(service.metadata.labels.get("topology.istio.io/network")?);
+    let path = "metadata.labels[topology.istio.io/network]".into();
+    Some(UnsimulatedField { path, is_known: true, scope: FieldScope::Border, digest, subject: None })
 }
 
 /// Returns the mark for a load balancer that does not admit all clients.

@@ -16,6 +16,9 @@ const POLICY_SWITCHES: [(Kind, &str, bool); 4] = [
     (Kind::CiliumClusterwideNetworkPolicy, "enable-cilium-clusterwide-network-policy", true),
 ];
 
+const BALANCER_SWITCHES: [&str; 2] = ["kube-proxy-replacement", "bpf-lb-sock"];
+const BALANCER_EXCEPTION: &str = "bpf-lb-sock-hostns-only";
+
 /// The beginnings of the labels that Cilium keeps beside those that its key `labels` includes.
 const KEPT_LABELS: [&str; 1] = ["app.kubernetes.io"];
 
@@ -41,8 +44,8 @@ pub(super) fn lower_cilium(config: &object::PluginConfig, values: &mut ValuePars
     for (conflict, switches, exception, repair) in [
         (
             PluginConflict::SocketBalancing,
-            &["kube-proxy-replacement", "bpf-lb-sock"][..],
-            Some("bpf-lb-sock-hostns-only"),
+            &BALANCER_SWITCHES[..],
+            Some(BALANCER_EXCEPTION),
             "`bpf-lb-sock-hostns-only: \"true\"` (in Helm, `socketLB.hostNamespaceOnly=true`), and restart Cilium's agents",
         ),
         (
@@ -72,6 +75,9 @@ fn read_enforcement(key: &ObjectKey, data: &PluginValues, values: &mut ValuePars
     let modes = [("", None), ("default", None), ("always", Some(true)), ("never", Some(false))];
     let mode =
         values.parse_enum("data.enable-policy", &data.get("enable-policy").to_ascii_lowercase(), &modes).flatten();
+    if read_switch(data, ("data", "enable-non-default-deny-policies"), values) == Some(false) {
+        values.add_unread(format_args!("data.enable-non-default-deny-policies"), "false", "is not simulated");
+    }
     let mut read = |name| read_switch(data, ("data", name), values);
     let drops = mode != Some(false) && read("policy-audit-mode") != Some(true);
     let mut ignored_kinds = vec![
@@ -93,6 +99,9 @@ fn read_enforcement(key: &ObjectKey, data: &PluginValues, values: &mut ValuePars
         ignored_kinds,
         default_deny,
         selects_nodes: read("enable-node-selector-labels") == Some(true),
+        has_proxy: read("enable-l7-proxy") != Some(false),
+        balances_only_nodes: read(BALANCER_EXCEPTION) == Some(true)
+            && BALANCER_SWITCHES.iter().any(|name| read(name) == Some(true)),
         replaces_kube_proxy: read("kube-proxy-replacement") == Some(true),
         ranges_match_pods: data.get("policy-cidr-match-mode").contains("pods"),
         ranges_match_nodes: data.get("policy-cidr-match-mode").contains("nodes"),

@@ -45,8 +45,17 @@ pub(super) fn lower_policy(kind: Kind, policy: &object::PluginPolicy, values: &m
         parts.push(part);
     }
     // Cilium has refused the object, and has no earlier version to keep.
-    if faults.count() > 0 && !status.conditions.is_empty() {
+    if faults.count() > 0 && !status.conditions.is_empty() && !status.has_earlier_version {
         parts.clear();
+    } else if faults.count() == 0 && !status.conditions.is_empty() {
+        spec.report("is invalid according to its status");
+    }
+    // Cilium refuses an object as a whole.
+    let (names_nodes, needs_proxy) = parts
+        .iter()
+        .fold((false, false), |(nodes, proxy), own| (nodes || own.terms.names_nodes, proxy || own.terms.needs_proxy));
+    for part in &mut parts {
+        (part.terms.names_nodes, part.terms.needs_proxy) = (names_nodes, needs_proxy);
     }
     for part in parts.iter_mut().filter(|_| is_cut || faults.count() > 0) {
         (part.is_partial, part.ingress, part.egress) = (true, Some(Vec::new()), Some(Vec::new()));

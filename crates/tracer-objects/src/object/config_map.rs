@@ -7,7 +7,7 @@ use super::istio::{OutboundTrafficPolicy, OutlierDetection};
 use super::kubernetes::{LabelSelector, Metadata, SkippedValue, api_structs};
 use super::limits::{ConnectionPool, EmbeddedProxyConfig};
 use super::repair::decode_valid_values;
-use crate::fields::{FieldMark, mark_settings};
+use crate::fields::{FieldMark, mark_networks, mark_settings};
 use crate::schema::Shape;
 use crate::yaml;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -24,6 +24,7 @@ api_structs! {
     /// The data of a ConfigMap as the API server sends it, or as a tape has it.
     FullConfigMapData {
         mesh: Option<EmbeddedMeshConfig>,
+        mesh_networks: RawText,
         config: RawText,
         values: RawText,
         #[serde(rename = "mesh-tracer/injector")]
@@ -105,7 +106,10 @@ pub struct ConfigMapData {
 }
 
 impl From<FullConfigMapData> for ConfigMapData {
-    fn from(FullConfigMapData { mesh, config, values, injector }: FullConfigMapData) -> Self {
+    fn from(FullConfigMapData { mut mesh, mesh_networks, config, values, injector }: FullConfigMapData) -> Self {
+        if let Some(EmbeddedMeshConfig(mesh)) = &mut mesh {
+            mesh.unsimulated.extend(mark_networks(&mesh_networks.0));
+        }
         let has_text = config != RawText::default() || values != RawText::default();
         Self { mesh, injector: if has_text { Some(Box::new(InjectorData::read(&config, &values))) } else { injector } }
     }

@@ -83,7 +83,7 @@ api_structs! {
 
 /// A value of a ConfigMap with its line breaks. It is neither cleaned nor limited, so it must not be stored.
 #[derive(Clone, PartialEq, Debug, Default, Serialize)]
-pub struct RawText(String);
+pub struct RawText(pub(super) String);
 
 /// Returns whether a ConfigMap or a webhook with this name decides how sidecars are injected.
 pub fn is_injector(name: &str) -> bool {

@@ -11,6 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt;
+use tracer_istio::mesh::request::may_be_regex;
 
 api_structs! {
     /// A policy of Cilium, of Calico or of the group `policy.networking.k8s.io`.
@@ -25,8 +26,10 @@ api_structs! {
         status: PluginPolicyStatus,
     }
     PluginPolicyStatus {
-        /// Only `Valid: False` is kept, and only for an object's first version.
+        /// Only `Valid: False` is kept.
         conditions: Vec<PodCondition>,
+        /// mesh-tracer adds this field to a refused policy that may have had a valid version.
+        has_earlier_version: bool,
     }
     /// Cilium's ConfigMap, which has `data`, or an object of Calico, which has `spec`.
     PluginConfig {
@@ -57,7 +60,7 @@ const MAX_DEPTH: usize = 20;
 pub struct PluginValues(BTreeMap<String, String>);
 
 impl PluginValues {
-    const KEPT: [&str; 22] = [
+    const KEPT: [&str; 24] = [
         "allow-localhost",
         "bpf-lb-sock",
         "bpf-lb-sock-hostns-only",
@@ -73,7 +76,9 @@ impl PluginValues {
         "enable-host-legacy-routing",
         "enable-k8s-cluster-network-policy",
         "enable-k8s-networkpolicy",
+        "enable-l7-proxy",
         "enable-node-selector-labels",
+        "enable-non-default-deny-policies",
         "enable-policy",
         "kube-proxy-replacement",
         "labels",
@@ -122,8 +127,8 @@ impl Object {
     pub(super) fn reduce_plugin_policy(&mut self) {
         let tracer_istio::plugin_policy!(Self(policy)) = self else { return };
         policy.has_rules = true;
-        let is_first = policy.metadata.generation == 1;
-        policy.status.conditions.retain(|own| is_first && own.r#type == "Valid" && own.status == "False");
+        policy.status.conditions.retain(|own| own.r#type == "Valid" && own.status == "False");
+        policy.status.has_earlier_version = !policy.status.conditions.is_empty() && policy.metadata.generation != 1;
         if reduce(&mut policy.spec, 0).saturating_add(reduce(&mut policy.specs, 0)) > MAX_POLICY_SIZE {
             (policy.spec, policy.specs) = (Value::Null, Value::Null);
             policy.metadata.unread.push(SkippedValue { field: "spec".to_owned(), why: TOO_LARGE.to_owned() });
@@ -131,8 +136,8 @@ impl Object {
     }
 }
 
-/// Drops the remarks, and replaces each rule on a payload with its hash, because it may have a password. Returns the
-/// size of the rest.
+/// Drops the remarks, and replaces each rule on a payload with its hash, because it may have a password. A rule with
+/// an invalid regular expression becomes `false`. Returns the size of the rest.
 fn reduce(value: &mut Value, depth: usize) -> usize {
     let mut size = size_of::<Value>();
     match value {
@@ -152,8 +157,10 @@ fn reduce(value: &mut Value, depth: usize) -> usize {
                 }
                 ("description" | "labels" | "log" | "metadata" | "performanceHints", _) => return false,
                 ("http" | "kafka" | "l7", Value::Array(rules)) => {
-                    for rule in rules.iter_mut().filter(|rule| !is_plain(rule) && !rule.is_number()) {
-                        *rule = digest(&rule.to_string()).into();
+                    for rule in rules.iter_mut().filter(|rule| !is_plain(rule) && !rule.is_number() && **rule != false)
+                    {
+                        let is_valid = ["path", "method"].iter().all(|key| rule[key].as_str().is_none_or(may_be_regex));
+                        *rule = if is_valid { digest(&rule.to_string()).into() } else { false.into() };
                     }
                 }
                 ("http", Value::Object(_)) => *field = digest(&field.to_string()).into(),

@@ -9,13 +9,13 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use tracer_api::{Coverage, Gap, ObjectImpact};
 use tracer_istio::gap::GapKind;
 use tracer_istio::impact::{
-    CallChange, ChangedFacts, ChangedObject, Effect, EffectDoubt, GatewayState, LostIstiod, ObjectAction, TrackedCall,
-    TrackedRoutes, UsedIstiod,
+    BorderState, CallChange, ChangedFacts, ChangedObject, Effect, EffectDoubt, GatewayState, LostIstiod, ObjectAction,
+    TrackedCall, TrackedRoutes, UsedIstiod,
 };
-use tracer_istio::mesh::facts::{Delta, Fact, Kind, ObjectKey, Pod};
+use tracer_istio::mesh::facts::{Delta, Fact, Kind, ObjectKey, Pod, SecretName};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::mesh::network_policy::{
-    describe_closed_dns_cache, find_all_cut_lifelines, find_all_cut_off_from_dns_cache,
+    describe_closed_dns_cache, find_all_cut_lifelines, find_all_cut_off_from_dns_cache, find_closed_probes,
 };
 use tracer_istio::mesh::plugin::find_all_conflicts;
 use tracer_istio::net::{Ktime, Name};
@@ -45,6 +45,8 @@ pub(super) struct ChangeReview {
     /// The calls that are derived from the routes of gateways. `evaluate` turns them into `routes`.
     derived: Option<TrackedRoutes>,
     pub(super) routes: RouteReview,
+    /// The border before the change. `evaluate` compares it, because restarts can change it too.
+    border: Option<(BorderState, Ktime)>,
 }
 
 /// The effect of a change on a call.
@@ -66,7 +68,8 @@ impl ChangeReview {
         let was_cut: HashSet<_> =
             find_all_cut_lifelines(index).into_iter().map(|cut| (cut.pod, cut.lifeline)).collect();
         let (lacked_dns_cache, istiods) = (find_all_cut_off_from_dns_cache(index), UsedIstiod::find_all(index, as_of));
-        let conflicts = find_all_conflicts(index, &[]);
+        let (conflicts, closed_probes) = (find_all_conflicts(index, &[]), find_closed_probes(index, &[]));
+        let border = BorderState::new(index, as_of);
         let applied_facts = || manifests.deltas.iter().filter_map(Delta::fact);
         let declared = applied_facts().filter(|fact| fact.kind() == Kind::Namespace).map(|fact| fact.key().name);
         let known_namespaces = KnownNamespaces::new(index, declared);
@@ -125,6 +128,19 @@ impl ChangeReview {
             let text = format!("for the pods of namespace {}, {}", key.1, setting.describe());
             gaps.push(ChangeGap { text, kind: GapKind::NetworkPlugin, scope: GapScope::Marked });
         }
+        let probes = find_closed_probes(facts.index(), &restarted).into_iter();
+        gaps.extend(probes.filter(|(workload, _)| !closed_probes.contains_key(workload)).map(|(_, text)| ChangeGap {
+            text,
+            kind: GapKind::NetworkPolicy,
+            scope: GapScope::Marked,
+        }));
+        let is_used = |key: &ObjectKey| before.certificates.iter().any(|(_, own)| own == key);
+        let deleted = manifests.deleted_secrets.iter().filter(|key| !key.name.starts_with(SecretName::CONFIG_MAP));
+        let written = manifests.secrets.values().filter(|own| !own.is_config_map());
+        let secrets = written.map(|own| (&own.key, own.is_certificate)).chain(deleted.map(|key| (key, false)));
+        let secrets =
+            secrets.filter_map(|(key, is_certificate)| border.describe_secret(key, is_certificate || is_used(key)));
+        gaps.extend(secrets.map(to_border_gap));
         gaps.extend(find_typos(&facts, &workloads, &known_namespaces));
         gaps.extend(find_unknown_namespaces(applied_facts(), &workloads, &known_namespaces));
         gaps.extend(find_all_cut_off_from_dns_cache(facts.index()).difference(&lacked_dns_cache).map(|pod| {
@@ -162,6 +178,7 @@ impl ChangeReview {
                 restarted,
                 derived,
                 routes: RouteReview::default(),
+                border: Some((border, as_of)),
             },
             facts,
         ))
@@ -174,6 +191,10 @@ impl ChangeReview {
         let mut reviewed = self.evaluate_calls(facts, &all);
         self.routes =
             RouteReview(derived.judge(facts, reviewed.split_off(calls.len()).into_iter().map(|own| own.change)));
+        if let Some((before, as_of)) = self.border.take() {
+            let changes = before.describe_changes(&BorderState::new(facts.index(), as_of));
+            self.gaps.extend(changes.into_iter().map(to_border_gap));
+        }
         for (call, own) in calls.iter().zip(&mut reviewed).filter(|(call, _)| call.call.request.is_none()) {
             call.leave_to_derived_calls(&mut own.change);
         }
@@ -277,6 +298,10 @@ fn find_namespaces<'c>(call: &'c TrackedCall, change: &'c CallChange) -> impl It
         CallSource::Ip(_) => None,
     };
     call.before.namespaces().iter().chain(change.after.namespaces()).chain(client)
+}
+
+fn to_border_gap(text: String) -> ChangeGap {
+    ChangeGap::unsimulated(text, GapScope::Marked)
 }
 
 fn describe_lost_istiod(LostIstiod { cause, workloads }: &LostIstiod) -> String {

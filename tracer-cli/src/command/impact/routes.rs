@@ -107,7 +107,6 @@ pub(super) fn find_blind_spots(
             gaps.insert(format!("Service {key} loses the load balancer of a gateway, which is not simulated"));
         }
     }
-    gaps.extend(before.exposed.describe_losses(&after.exposed));
     gaps.extend(find_doubtful_certificates(index, manifests, before, after));
     let mut gaps: Vec<_> =
         gaps.into_iter().map(|text| ChangeGap { text, kind: GapKind::Gateway, scope: GapScope::Marked }).collect();

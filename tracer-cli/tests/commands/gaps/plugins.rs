@@ -111,6 +111,41 @@ fn ambient_mode_needs_further_settings() {
 }
 
 #[test]
+fn a_loss_of_mutual_tls_or_of_a_waypoint_names_the_balancer() {
+    let (on, off) = (cilium("bpf-lb-sock: 'true'"), cilium(""));
+    let permissive = chart("http://web:80") + &namespace("shop", "istio-injection: enabled") + &mtls("PERMISSIVE");
+    analyze(&(permissive.clone() + &on), "").assert(1, &["gap (network-plugin)", "lose mutual TLS", "0 hints"]);
+    analyze(&(permissive + &off), "").assert(0, &[]);
+    let route =
+        istio("VirtualService", "web", "{hosts: [web], http: [{timeout: 3s, route: [{destination: {host: web}}]}]}");
+    for (setting, words) in [(&on, "Calls skip the waypoint"), (&off, "The waypoint below keeps it")] {
+        let facts = shop() + &route + setting;
+        run_command(
+            &[("facts.yaml", facts.as_bytes()), ("seen", b"")],
+            "impact --facts facts.yaml --journal seen --ambient shop",
+        )
+        .assert(1, &[words]);
+    }
+}
+
+#[test]
+fn cilium_drops_the_probes_of_ambient_pods_without_a_rule_for_them() {
+    const GAP: &str = "Cilium drops any probes of shop/web";
+    let (ambient, closed) = (in_ambient_mode(&shop()), policy("web", "ingress: [{fromEntities: [cluster]}]"));
+    let open = policy("web", "ingress: [{fromEntities: [cluster]}, {fromCIDR: [169.254.7.127/32]}]");
+    impact(&ambient, &closed, "").assert(1, &[GAP]);
+    impact(&ambient, &open, "").assert(0, &[]);
+    impact(&(ambient + &closed), &mtls("PERMISSIVE"), "").assert(0, &[]);
+    impact(&shop(), &closed, "").assert(0, &[]);
+    impact(&(shop() + &closed), &mtls("STRICT"), "--ambient shop").assert(1, &[GAP]);
+    let probed = workload("Deployment", "web", "web")
+        .replace("image: app,", "image: app, readinessProbe: {tcpSocket: {port: 8080}},");
+    let chart = probed + &namespace("shop", "istio.io/dataplane-mode: ambient");
+    analyze(&(chart.clone() + &closed), "").assert(0, &["probe-address"]);
+    analyze(&(chart + &open), "").assert(0, &["0 hints"]);
+}
+
+#[test]
 fn a_global_service_may_have_backends_elsewhere() {
     let local = shop().replace(&workload("Deployment", "web", "web"), "").replace("istio-injection: enabled", "");
     let global =
@@ -118,6 +153,13 @@ fn a_global_service_may_have_backends_elsewhere() {
     explain(&global(&local), GUARD).assert(1, &["service.cilium.io/global", "another cluster"]);
     assert!(!explain(&local, GUARD).out.contains("another cluster"));
     explain(&global(&shop()), GUARD).assert(0, &["MESH-ROUTED"]);
+    let (own, plain) = (service("web", "10.96.0.7"), shop().replace("istio-injection: enabled", ""));
+    impact(&global(&local), &global(&own).replace("'true'", "'false'"), "").assert(1, &["service.cilium.io/global"]);
+    let to_pods = policy("cart", "egress: [{toEndpoints: [{}]}, {toPorts: [{ports: [{port: '53'}]}]}]");
+    let numbered = |facts: &str| facts.replace("targetPort: http", "targetPort: 8080");
+    impact(&numbered(&global(&plain)), &to_pods, "").assert(1, &["may not be admitted"]);
+    impact(&numbered(&plain), &to_pods, "").assert(0, &[]);
+    impact(&global(&plain), &global(&own), "").assert(0, &[]);
 }
 
 #[test]
@@ -160,6 +202,49 @@ fn domain_names_may_filter_the_other_look_ups_although_another_rule_admits_them(
         let names = object("policy.networking.k8s.io/v1alpha2", "ClusterNetworkPolicy", "names", &spec);
         explain(&(shop() + plugin + &open + &names), GUARD)
             .assert(status, if status == 0 { &[] } else { &["has domainNames", "web.shop"] });
+    }
+}
+
+#[test]
+fn the_names_of_one_filter_do_not_open_another() {
+    let names = |tier, name| {
+        let rule = format!("{{action: Accept, to: [{{domainNames: ['{name}']}}]}}");
+        let spec = format!("{{tier: {tier}, priority: 1, subject: {{namespaces: {{}}}}, egress: [{rule}]}}");
+        object("policy.networking.k8s.io/v1alpha2", "ClusterNetworkPolicy", "names", &spec)
+    };
+    let filter = |pattern| {
+        let dns = format!("{{ports: [{{port: '53'}}], rules: {{dns: [{{matchPattern: '{pattern}'}}]}}}}");
+        policy("cart", &format!("egress: [{{toPorts: [{dns}, {{ports: [{{port: '8080'}}, {{port: '15012'}}]}}]}}]"))
+    };
+    let enabled = "enable-k8s-cluster-network-policy: 'true'";
+    for (settings, policies, status) in [
+        (enabled, names("Admin", "a.example") + &filter("**.local"), 1),
+        (enabled, names("Baseline", "*.cluster.local") + &filter("a.example"), 1),
+        ("", names("Admin", "*.cluster.local") + &filter("a.example"), 1),
+        ("", names("Admin", "a.example") + &filter("**.local"), 0),
+    ] {
+        explain(&(shop() + &cilium(settings) + &policies), GUARD)
+            .assert(status, if status == 0 { &[] } else { &["may refuse the look-up"] });
+    }
+}
+
+#[test]
+fn an_ingress_policy_cuts_the_dns_on_its_target_port_also_behind_a_cache() {
+    let in_system = |object: String| object.replace("namespace: shop", "namespace: kube-system");
+    let labelled = |name| in_system(workload("Deployment", name, name).replace("{app: ", "{k8s-app: "));
+    let ports = "ports: [{name: dns, port: 53, protocol: UDP, targetPort: 1053}]";
+    let dns = object(
+        "v1",
+        "Service",
+        "kube-dns",
+        &format!("{{clusterIP: 10.96.0.10, selector: {{k8s-app: kube-dns}}, {ports}}}"),
+    );
+    let facts = shop() + &namespace("kube-system", "") + &labelled("kube-dns") + &in_system(dns);
+    let cache = labelled("node-local-dns").replace("serviceAccountName", "hostNetwork: true, serviceAccountName");
+    for (more, port, status) in [("", 1053, 0), ("", 53, 1), (&cache, 1053, 0), (&cache, 53, 1)] {
+        let rules = format!("{{ingress: [{{ports: [{{port: {port}, protocol: UDP}}]}}]}}");
+        let policy = in_system(object("networking.k8s.io/v1", "NetworkPolicy", "in", &rules));
+        impact(&(facts.clone() + more), &policy, "").assert(status, if status == 0 { &[] } else { &["UDP port 1053"] });
     }
 }
 
@@ -215,12 +300,22 @@ fn a_new_render_is_compared_in_the_parts_that_no_call_touches() {
         object("networking.k8s.io/v1", "NetworkPolicy", "in", &format!("{{ingress: [{{from: [{from}]}}]}}"))
             + &object("policy.networking.k8s.io/v1alpha1", "BaselineAdminNetworkPolicy", "default", all)
     };
+    let beside_denial = |name, order| {
+        object("networking.k8s.io/v1", "NetworkPolicy", name, "{ingress: [{from: [{podSelector: {}}]}]}")
+            + &calico(
+                "NetworkPolicy",
+                "m",
+                &format!("order: {order}, ingress: [{{action: Deny, source: {{selector: has(a)}}}}]"),
+            )
+    };
     let of_nodes = object("cilium.io/v2", "CiliumClusterwideNetworkPolicy", "n", "{nodeSelector: {}, ingress: [{}]}");
     for (old, new, status) in [
         (names("{matchName: a.example}"), names("{matchName: b.example}"), 1),
         (names("{matchName: a.example}"), names("{matchName: b.example}, {matchName: a.example}"), 0),
         (above_baseline("cart, audit"), above_baseline("cart"), 1),
         (above_baseline("cart"), above_baseline("cart").replace("name: in", "name: renamed"), 0),
+        (beside_denial("a", 1000), beside_denial("z", 1000), 1),
+        (beside_denial("a", 2000), beside_denial("z", 2000), 0),
         (tier("Pass"), tier("Deny"), 1),
         (ports("{port: 8080}"), ports("{port: 8080}, {port: 9090}"), 0),
         (String::new(), of_nodes.clone(), 1),

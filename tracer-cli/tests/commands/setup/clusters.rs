@@ -319,3 +319,106 @@ fn exposing_fewer_hosts_is_a_gap() {
         }
     }
 }
+
+/// Returns an east-west gateway for the namespace `shop`, whose Service has these labels and ports.
+fn east_west(labels: &str, ports: &str) -> [Value; 3] {
+    let server = "port: {number: 15443, name: tls, protocol: TLS}, tls: {mode: AUTO_PASSTHROUGH}";
+    let spec = format!("selector: {{app: cross}}, servers: [{{{server}, hosts: ['*.shop.svc.cluster.local']}}]");
+    let proxy = "containers: [{name: istio-proxy, args: [proxy, router]}]";
+    let service = format!("clusterIP: 10.96.0.98, selector: {{app: cross}}, ports: [{ports}]");
+    [
+        object(
+            "v1",
+            "Service",
+            "istio-system/cross",
+            &format!("metadata: {{labels: {{{labels}}}}}, spec: {{{service}}}"),
+        ),
+        pod("istio-system/cross-0", "10.244.1.90", "labels: {app: cross}", proxy),
+        networking("Gateway", "istio-system/exposed", &spec),
+    ]
+}
+
+#[test]
+fn a_change_of_what_other_clusters_need_is_a_gap() {
+    const PORT: &str = "{name: tls, port: 15443}";
+    const NETWORK: &str = "topology.istio.io/network: one";
+    let service = |labels, ports| east_west(labels, ports)[0].clone();
+    let ingress = |name: &str, rules: &str| {
+        object(
+            "networking.k8s.io/v1",
+            "NetworkPolicy",
+            name,
+            &format!("spec: {{podSelector: {{}}, ingress: [{rules}]}}"),
+        )
+    };
+    let from = |cidr| {
+        ingress("istio-system/in", &format!("{{from: [{{ipBlock: {{cidr: {cidr}}}}}]}}, {{ports: [{{port: 15012}}]}}"))
+    };
+    let with_networks = |text| {
+        let mut map = settings("");
+        map["data"]["meshNetworks"] = json!(text);
+        map
+    };
+    let labelled = |value| {
+        let mut service = far("http");
+        service["metadata"]["labels"] = json!({"istio.io/global": value});
+        service
+    };
+    let secret = |name, kind| object("v1", "Secret", name, &format!("type: {kind}"));
+    let variable = "env: [{name: CLUSTER_ID, value: east}, {name: AMBIENT_ENABLE_MULTI_NETWORK, value: 'true'}]";
+    for (before, change, words) in [
+        (vec![], service(NETWORK, PORT), ""),
+        (vec![], service(NETWORK, "{name: other, port: 15021}"), "no longer exposes"),
+        (vec![], service("topology.istio.io/network: two", PORT), "labels[topology.istio.io/network] in Service"),
+        (vec![], ingress("istio-system/in", "{ports: [{port: 15012}]}"), "may close port 15443"),
+        (vec![], ingress("istio-system/in", "{ports: [{port: 15012}, {port: 15443}]}"), ""),
+        (vec![from("198.51.100.0/24")], from("198.51.100.0/25"), "may close port 15443"),
+        (vec![from("198.51.100.0/24")], rule("web", "subsets: []"), ""),
+        (vec![from("198.51.100.0/24")], ingress("shop/in", "{from: [{podSelector: {}}]}"), "no longer reaches"),
+        (vec![], ingress("shop/in", "{from: [{namespaceSelector: {}}]}"), ""),
+        (vec![], cluster_id("west"), "CLUSTER_ID"),
+        (vec![istiod("istio-system/istiod", variable)], cluster_id("east"), "AMBIENT_ENABLE_MULTI_NETWORK"),
+        (vec![], with_networks("networks: {two: {gateways: [{address: 192.0.2.1}]}}"), "meshNetworks.networks"),
+        (vec![], with_networks("networks: {}"), ""),
+        (vec![labelled("true")], labelled("false"), "istio.io/global"),
+        (vec![labelled("true")], labelled("true"), ""),
+        (vec![], secret("istio-system/west", "Opaque"), "Secret istio-system/west"),
+        (vec![], secret("istio-system/site", "kubernetes.io/tls"), ""),
+        (vec![], secret("shop/password", "Opaque"), ""),
+    ] {
+        let printed = impact(&east(&[&east_west(NETWORK, PORT), &before[..]].concat()), "web.shop:8080", &change);
+        assert!(
+            printed.status == Some((!words.is_empty()).into()) && printed.out.contains(words),
+            "{change}: {printed:?}"
+        );
+    }
+}
+
+#[test]
+fn only_a_mesh_of_several_clusters_has_remote_secrets() {
+    let remote = |data| object("v1", "Secret", "istio-system/west", &format!("data: {{west: {data}}}")).to_string();
+    for (objects, is_shared) in [(east(&[]), true), (vec![settings("")], false)] {
+        for (new, args, is_changed) in [
+            ("a", "impact --tape TAPE --delete Secret istio-system/west", true),
+            ("b", "impact --base old -f new", true),
+            ("a", "impact --base old -f new", false),
+        ] {
+            let printed = run("basic", &objects, &[("old", &remote("a")), ("new", &remote(new))], args);
+            assert_eq!(printed.out.contains("calls between clusters"), is_shared && is_changed, "{args}: {printed:?}");
+        }
+    }
+}
+
+#[test]
+fn a_move_to_ambient_mode_closes_the_east_west_gateway_but_diverts_nothing() {
+    let call = json!({"id": 1, "from": "shop/cart-0", "to": "far.shop:80", "send": "http"}).to_string();
+    let injected = object("v1", "Namespace", "shop", "metadata: {labels: {istio-injection: enabled}}");
+    let objects = east(&[&east_west("", "{name: tls, port: 15443}")[..], &[network(), injected]].concat());
+    let printed = run("demo", &objects, &[("calls", &call)], "impact --calls calls --ambient shop");
+    assert!(
+        printed.out.contains("with the label istio.io/global")
+            && printed.out.contains("no longer reaches")
+            && !printed.out.contains("DIVERTED"),
+        "{printed:?}"
+    );
+}

@@ -135,11 +135,13 @@ fn the_gateway_names_the_object_that_lacks_the_host() {
 
 #[test]
 fn a_proxy_from_outside_is_routed_only_if_its_call_is_delivered() {
-    for is_delivered in [true, false] {
+    for (is_answered, is_delivered) in [(true, true), (true, false), (false, false)] {
         let mut scene = create_scene("*.local");
         let mut conn = scene.arrive("10.244.1.20:8080", SERVER);
-        if is_delivered {
+        if is_answered {
             scene.lab.wire.send(&mut conn, Sender::Server, &payloads::SERVER_HELLO);
+        }
+        if is_delivered {
             let mut local = scene.lab.connect_local(SERVER, 8080);
             scene.lab.wire.send(&mut local, Sender::Client, &payloads::http("web"));
             scene.lab.wire.send(&mut local, Sender::Server, &payloads::direct_response(200));

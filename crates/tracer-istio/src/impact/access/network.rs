@@ -2,7 +2,7 @@
 
 use super::cover::covers_connections;
 use super::{Narrowing, ScopePair, conclude, list_different};
-use crate::mesh::facts::{Kind, NetworkPolicy, NetworkRule, PolicyDirection, PolicyTier, RuleAction};
+use crate::mesh::facts::{Kind, NetworkPolicy, NetworkRule, PolicyDirection, PolicyTerms, PolicyTier, RuleAction};
 use crate::mesh::index::Index;
 use crate::mesh::network_policy::find_enforcement;
 use rustc_hash::FxHashMap as HashMap;
@@ -77,11 +77,18 @@ fn may_deny_more(old: &[&NetworkPolicy], new: &[&NetworkPolicy], direction: Poli
     };
     let known: Vec<_> = old.iter().flat_map(|policy| list_rules(policy, direction)).filter(is_special).collect();
     let mut added = list_new.iter().filter(|(id, is)| list_old.get(*id).is_none_or(|was| !is_as_wide(was, is)));
-    // NetworkPolicies share one place in the order, so their rules may move between them.
+    // NetworkPolicies share one place in the order, so their rules may move between them. A policy of Calico in that
+    // place is sorted among them by its name.
+    let is_among_plain = |policy: &&NetworkPolicy| {
+        let plain = PolicyTerms::of_kind(Kind::NetworkPolicy);
+        !policy.terms.is_of_cilium() && (&policy.terms.tier, policy.terms.order) == (&plain.tier, plain.order)
+    };
+    let is_by_name = new.iter().any(|policy| is_among_plain(policy) && has_special(policy));
     let is_plain = |policy: &NetworkPolicy| policy.terms.kind == Kind::NetworkPolicy && !policy.is_partial;
     let plain: Vec<_> = new.iter().filter(|own| is_plain(own)).flat_map(|own| list_rules(own, direction)).collect();
     let has_moved = |was: &NetworkPolicy| {
         is_plain(was)
+            && !is_by_name
             && !plain.is_empty()
             && list_rules(was, direction).iter().all(|rule| covers_connections(&plain, rule))
     };

@@ -72,10 +72,13 @@ pub enum FieldScope {
     ClientAddress,
     /// Those whose endpoint the network plugin chooses.
     PluginBalancer,
+    /// Those between clusters. Only a change of the field is a gap.
+    Border,
 }
 
 impl FieldScope {
-    const CODES: [(&str, Self); 12] = [
+    const CODES: [(&str, Self); 13] = [
+        ("border", Self::Border),
         ("client-address", Self::ClientAddress),
         ("gateway", Self::Gateway),
         ("other-revision", Self::OtherRevision),

@@ -51,6 +51,10 @@ pub struct CiliumEnforcement {
     pub ranges_match_nodes: bool,
     /// Whether a policy may select nodes by their labels.
     pub selects_nodes: bool,
+    /// Whether a policy may have rules on HTTP and DNS.
+    pub has_proxy: bool,
+    /// Whether Cilium translates `connect()`, but only in the network namespace of the node.
+    pub balances_only_nodes: bool,
     /// Whether Cilium translates node ports itself, which it does before it applies the client's policies.
     pub replaces_kube_proxy: bool,
     /// Whether a pod's own node needs a rule.

@@ -20,8 +20,10 @@ pub struct PolicyTerms {
     pub subject: Box<[PeerCondition]>,
     /// A hash of the spec of a plugin's policy. It shows a change of the parts that are not simulated.
     pub digest: u32,
-    /// Whether a rule has the peer `nodes`.
+    /// Whether a rule of the object selects nodes by their labels.
     pub names_nodes: bool,
+    /// Whether the object has Cilium's rules on HTTP or DNS.
+    pub needs_proxy: bool,
 }
 
 /// A group of policies that decides a connection, or passes it to the next group.
@@ -149,6 +151,7 @@ impl PolicyTerms {
             subject: Box::default(),
             digest: 0,
             names_nodes: false,
+            needs_proxy: false,
         }
     }
 

@@ -31,7 +31,7 @@ impl Index {
         self.namespace(&self.main_revision().istiod.key.namespace)?.labels.get(NETWORK_LABEL)
     }
 
-    fn cluster_id(&self) -> Option<&Name> {
+    pub(crate) fn cluster_id(&self) -> Option<&Name> {
         self.main_revision().istiod.cluster_id.as_ref()
     }
 

@@ -53,6 +53,11 @@ impl Index {
         self.plugin_conflicts().find(|setting| setting.conflict == PluginConflict::SocketBalancing)
     }
 
+    /// Returns whether the plugin has a hook on `connect()` that leaves the pods alone.
+    pub fn balances_only_nodes(&self) -> bool {
+        self.cilium().is_some_and(|cilium| cilium.balances_only_nodes) && self.socket_balancer().is_none()
+    }
+
     pub(crate) fn cilium(&self) -> Option<&CiliumEnforcement> {
         match &self.plugin_config(Kind::CiliumConfig)?.enforcement {
             Enforcement::Cilium(cilium) => Some(cilium),

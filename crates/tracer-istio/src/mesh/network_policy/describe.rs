@@ -323,6 +323,9 @@ impl Display for PolicyDoubt {
                 write!(f, "with its ConfigMap, Cilium enforces no {}, but another plugin may", kind.name())
             }
             PolicyDoubt::CiliumDiffers(what) => write!(f, "in a ClusterNetworkPolicy, Cilium can {what}"),
+            PolicyDoubt::Refused(setting, what) => {
+                write!(f, "without {setting}, Cilium refuses a policy with {what}, and keeps any earlier version")
+            }
             PolicyDoubt::HiddenLabel(key) => write!(f, "Cilium may leave the label {key} out of a pod's identity"),
         }
     }

@@ -1,7 +1,7 @@
 //! The rules by which a plugin reads an admitted connection (`docs/network-policy.md#names-and-http`).
 
 use super::matching::{RuleMatch, SideView, match_subject};
-use super::{Lifeline, PlacedRule, SideCheck, SideDecision, WireCheck, find_lifelines};
+use super::{Lifeline, PlacedRule, SideCheck, SideDecision, WireCheck, find_enforcement, find_lifelines};
 use crate::mesh::facts::{Inspection, Pod, PolicyDirection, PolicyTier, RuleAction};
 use crate::mesh::index::Index;
 use std::sync::Arc;
@@ -25,8 +25,14 @@ impl<'a> WireInspection<'a> {
         let is_merged = |own: &PlacedRule<'_>| view.is_cilium && own.policy.terms.tier == PolicyTier::Default;
         let all = side.policies.iter().flat_map(|policy| PlacedRule::list(policy, side.direction));
         let mut reached = all.take_while(|own| !std::ptr::eq(own.rule, first.rule)).chain([*first]);
-        let single = reached
-            .find(|own| own.rule.terms.inspection.is_some() && !is_merged(own) && match_rule(*own) != RuleMatch::No);
+        let single = reached.find(|own| {
+            let is_read = match own.rule.terms.inspection.as_deref() {
+                // Only Cilium filters look-ups.
+                Some(Inspection::Dns(_)) => !find_enforcement(view.index, own.policy).1,
+                inspection => inspection.is_some(),
+            };
+            is_read && !is_merged(own) && match_rule(*own) != RuleMatch::No
+        });
         if single.is_some() || !is_merged(first) {
             return single.map(|by| Self { by, is_sure: false, admits_all: false });
         }
@@ -87,17 +93,22 @@ impl WireCheck<'_> {
 pub(crate) fn describe_dns_filter(index: &Index, client: &Arc<Pod>, host: Option<&str>) -> Option<String> {
     let policies = index.selecting_policies(client, PolicyDirection::Egress);
     let rules = policies.iter().flat_map(|policy| PlacedRule::list(policy, PolicyDirection::Egress));
-    let mut filter = None;
-    for own in rules {
-        let Some(Inspection::Dns(patterns)) = own.rule.terms.inspection.as_deref() else { continue };
-        if host.is_some_and(|host| patterns.iter().any(|pattern| is_name_of(pattern, host))) {
-            return None;
-        }
-        filter.get_or_insert(own);
-    }
-    let filter = filter?;
+    let filters = rules.filter_map(|own| match own.rule.terms.inspection.as_deref()? {
+        Inspection::Dns(patterns) => Some((own, patterns)),
+        _ => None,
+    });
+    let filters: Vec<_> = filters.filter(|(own, _)| !find_enforcement(index, own.policy).1).collect();
+    filters.first()?;
     let check = find_lifelines(index, client, Lifeline::Dns).into_iter().next()?.check(index);
-    check.sides.first()?.inspection.filter(|found| !found.admits_all)?;
+    let by = check.sides.first()?.inspection.filter(|found| !found.admits_all)?.by.policy;
+    // A policy of another tier decides alone.
+    let mut applied = filters.iter().filter(|(own, _)| {
+        if by.terms.is_of_cilium() { own.policy.terms.is_of_cilium() } else { std::ptr::eq(own.policy, by) }
+    });
+    let filter = applied.clone().next()?.0;
+    if host.is_some_and(|host| applied.any(|(_, patterns)| patterns.iter().any(|own| is_name_of(own, host)))) {
+        return None;
+    }
     let (field, host) = (name_field(filter), host.unwrap_or("the called name"));
     Some(format!("{filter} has {field}, which may refuse the look-up of {host}"))
 }

@@ -1,10 +1,11 @@
 //! The connections that a pod needs besides its calls: to istiod and to the cluster's DNS. A policy that denies one of
 //! them breaks the pod's calls later, or before the first SYN.
 
-use super::{SideCheck, WireConnection, WireEnd, describe_dns_filter};
+use super::{SideCheck, SideDecision, WireConnection, WireEnd, describe_dns_filter};
 use crate::mesh::facts::{Enrolment, Kind, NetworkPeer, ObjectKey, PeerCondition, Pod, PolicyDirection, Transport};
 use crate::mesh::index::Index;
 use crate::net::Name;
+use crate::verdict::Cause;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
@@ -13,9 +14,11 @@ use std::sync::Arc;
 /// The port on which istiod serves configuration and certificates.
 pub(crate) const XDS_PORT: u16 = 15012;
 
+const DNS_PORT: u16 = 53;
+
 /// The usual pods of the cluster's DNS: their namespace, a label, and their port.
 const DNS_SERVERS: [(&str, &str, &str, u16); 2] = [
-    ("kube-system", "k8s-app", "kube-dns", 53),
+    ("kube-system", "k8s-app", "kube-dns", DNS_PORT),
     ("openshift-dns", "dns.operator.openshift.io/daemonset-dns", "default", 5353),
 ];
 
@@ -36,6 +39,8 @@ pub struct CutLifeline {
     pub pod: ObjectKey,
     pub lifeline: Lifeline,
     pub port: u16,
+    /// `PolicyEgress` or `PolicyIngress`, by the denying side.
+    pub cause: Cause,
     /// The policies that select the denying side, as text.
     pub policies: String,
 }
@@ -88,7 +93,9 @@ pub(crate) fn find_lifelines(index: &Index, pod: &Arc<Pod>, lifeline: Lifeline) 
                 });
                 return guesses.collect();
             };
-            (servers, None, port, Transport::Udp)
+            let mut served = servers[0].ips.iter().flat_map(|ip| index.services_with_endpoint(*ip));
+            let target = served.find(|(_, own, _)| own.number == DNS_PORT && own.is_datagram());
+            (servers, None, target.map_or(port, |(.., target)| target), Transport::Udp)
         }
     };
     let own_ip = pod.ips.first().copied();
@@ -137,13 +144,33 @@ fn may_reach_dns_cache(index: &Index, pod: &Arc<Pod>) -> Option<bool> {
     let addresses = [DNS_CACHE].into_iter().chain(of_service).chain(link_local).map(WireEnd::Outside);
     let mut ends = addresses.chain((!cache.host_network).then(|| WireEnd::of_pod(cache, None)));
     Some(ends.any(|to| {
-        let connection = WireConnection::tcp(WireEnd::of_pod(pod, None), to, 53);
+        let connection = WireConnection::tcp(WireEnd::of_pod(pod, None), to, DNS_PORT);
         WireConnection { transport: Transport::Udp, ..connection }
             .check(index)
             .sides
             .iter()
             .all(|side| !side.is_denied() && !side.has_unknown_rule())
     }))
+}
+
+/// Returns whether the pod may reach NodeLocal DNSCache, and the cache a server of the cluster's DNS.
+fn may_resolve_by_cache(index: &Index, pod: &Arc<Pod>) -> bool {
+    let is_served = |cache: &Arc<Pod>| {
+        find_lifelines(index, pod, Lifeline::Dns).into_iter().any(|own| {
+            let from = WireEnd::of_pod(cache, own.to.ip());
+            // A node's network is mostly a doubt, which counts only if a rule may admit its address.
+            let address = from.ip().filter(|_| cache.host_network).map_or_else(|| from.clone(), WireEnd::Outside);
+            [Transport::Tcp, Transport::Udp].into_iter().any(|transport| {
+                let check =
+                    |from: &WireEnd| WireConnection { from: from.clone(), transport, ..own.clone() }.check(index);
+                let is_admitted = |side: &SideCheck<'_>| !side.may_deny() || side.has_unknown_rule();
+                let is_local = |side: &SideCheck<'_>| side.decision == SideDecision::FromOwnNode;
+                check(&from).sides.iter().all(|side| is_admitted(side) && !is_local(side))
+                    || check(&address).denial().is_none()
+            })
+        })
+    };
+    may_reach_dns_cache(index, pod) == Some(true) && find_dns_cache(index).is_some_and(is_served)
 }
 
 /// Returns whether NetworkPolicies admit a pod to the pods of the cluster's DNS, but not to NodeLocal DNSCache. The
@@ -183,11 +210,11 @@ pub fn find_cut_lifelines(index: &Index, pod: &Arc<Pod>) -> Vec<CutLifeline> {
             .map(|connection| connection.check(index).with_payload(false));
         let first = checks.next()?;
         let side = first.denial().filter(|_| checks.all(|check| check.denial().is_some()))?;
-        if lifeline == Lifeline::Dns && may_reach_dns_cache(index, pod) == Some(true) {
+        if lifeline == Lifeline::Dns && may_resolve_by_cache(index, pod) {
             return None;
         }
         let (port, policies) = (first.connection.port, side.describe_policies());
-        Some(CutLifeline { pod: pod.key.clone(), lifeline, port, policies })
+        Some(CutLifeline { pod: pod.key.clone(), lifeline, port, cause: side.cause(), policies })
     };
     Lifeline::ALL.into_iter().filter_map(find).collect()
 }
@@ -211,7 +238,7 @@ pub(crate) fn describe_lifeline_doubt(index: &Index, pod: &Arc<Pod>, lifeline: L
         doubt = doubt.or_else(|| check.describe_doubts(index).into_iter().next());
     }
     let server = if lifeline == Lifeline::Istiod { "istiod" } else { "the cluster's DNS" };
-    let doubt = doubt.filter(|_| lifeline == Lifeline::Istiod || may_reach_dns_cache(index, pod) != Some(true))?;
+    let doubt = doubt.filter(|_| lifeline == Lifeline::Istiod || !may_resolve_by_cache(index, pod))?;
     Some(format!("{} may be cut off from {server}: {doubt}", pod.key))
 }
 
@@ -240,7 +267,7 @@ fn find_example_pods(index: &Index) -> Vec<&Arc<Pod>> {
 
 impl fmt::Display for CutLifeline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { pod, lifeline, port, policies } = self;
+        let Self { pod, lifeline, port, policies, .. } = self;
         match lifeline {
             Lifeline::Istiod => write!(
                 f,

@@ -7,7 +7,7 @@ use crate::mesh::facts::{
     ObjectKey, PeerClass, PeerCondition, Pod, PolicyDirection, PortSelection, TextPlace,
 };
 use crate::mesh::index::Index;
-use crate::net::Name;
+use crate::net::{Name, PROBE_ADDRESSES};
 use ipnet::IpNet;
 use std::net::IpAddr;
 
@@ -79,7 +79,10 @@ pub(super) fn match_subject(index: &Index, policy: &NetworkPolicy, pod: &Pod) ->
         (true, false) => RuleMatch::Maybe(PolicyDoubt::IgnoredKind(terms.kind)),
         (false, false) if cilium.is_none() => RuleMatch::Yes,
         _ if terms.names_nodes && cilium.is_some_and(|own| !own.selects_nodes) => {
-            RuleMatch::Maybe(PolicyDoubt::CiliumDiffers("refuse all rules for one peer `nodes`"))
+            RuleMatch::Maybe(PolicyDoubt::Refused("enable-node-selector-labels", "a rule on the labels of nodes"))
+        }
+        _ if terms.needs_proxy && cilium.is_some_and(|own| !own.has_proxy) => {
+            RuleMatch::Maybe(PolicyDoubt::Refused("enable-l7-proxy", "a rule on HTTP or DNS"))
         }
         (false, _) => doubt_hidden_labels(index, &policy.pods),
     };
@@ -262,6 +265,7 @@ impl<'v> SideView<'v> {
             (PeerClass::Ipv4, ..) => end.ip().or(self.subject().ip()).map_or(UNKNOWN_PEER, |ip| ip.is_ipv4().into()),
             (_, WireEnd::Unknown { namespace: None, .. }, _) => UNKNOWN_PEER,
             (_, WireEnd::Pod(..) | WireEnd::Unknown { .. }, None) => (class == PeerClass::Pod).into(),
+            (PeerClass::ApiServer, WireEnd::Outside(ip), _) if PROBE_ADDRESSES.contains(ip) => RuleMatch::No,
             (PeerClass::ApiServer, ..) => {
                 let service = ObjectKey { namespace: "default".into(), name: "kubernetes".into() };
                 if self.index.endpoint_slices(&service).is_empty() {

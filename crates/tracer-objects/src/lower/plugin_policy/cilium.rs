@@ -7,7 +7,7 @@ use crate::fields::digest;
 use crate::lower::values::to_name;
 use tracer_istio::mesh::facts::{
     Inspection, LabelExpression, LabelOperator, LabelOwner, NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule,
-    ObjectKey, PeerClass, PeerCondition, PortSelection, RuleAction, RuleTerms,
+    ObjectKey, PeerClass, PeerCondition, PolicyTerms, PortSelection, RuleAction, RuleTerms,
 };
 use tracer_istio::mesh::network_policy::NAMESPACE_NAME_LABEL;
 
@@ -45,6 +45,8 @@ const EGRESS: RuleFields = [
 
 /// The largest number of items of `toPorts` with rules on the payload. Each gets a copy of its rule's peers.
 const MAX_INSPECTIONS: usize = 16;
+/// Cilium's limit for one item of `toPorts`.
+const MAX_PORTS: usize = 40;
 const WORLD: PeerCondition = PeerCondition::Is(PeerClass::World);
 
 pub(super) fn lower_spec(spec: &SpecValue<'_>, policy: &mut NetworkPolicy) {
@@ -70,10 +72,10 @@ pub(super) fn lower_spec(spec: &SpecValue<'_>, policy: &mut NetworkPolicy) {
     });
     set_subject(policy, labels.into_iter().map(lower_label).collect());
     policy.terms.isolates = defaults.fields(["egress", "ingress"]).map(|switch| switch.switch().unwrap_or(true));
-    let lower = |lists: &[SpecValue<'_>], fields: &RuleFields| {
+    let mut lower = |lists: &[SpecValue<'_>], fields: &RuleFields| {
         let mut rules = Vec::new();
         for (list, action) in lists.iter().zip([RuleAction::Allow, RuleAction::Deny]) {
-            list.items().for_each(|rule| add_rules(&rule, fields, action, &home, &mut rules));
+            list.items().for_each(|rule| add_rules(&rule, fields, (action, &home), &mut policy.terms, &mut rules));
         }
         lists.iter().any(SpecValue::has_items).then_some(rules)
     };
@@ -129,7 +131,13 @@ fn in_other_cluster() -> PeerCondition {
     PeerCondition::All(vec![WORLD, PeerCondition::Unknown("the pods of other clusters".into(), 0)])
 }
 
-fn add_rules(rule: &SpecValue<'_>, fields: &RuleFields, action: RuleAction, home: &str, rules: &mut Vec<NetworkRule>) {
+fn add_rules(
+    rule: &SpecValue<'_>,
+    fields: &RuleFields,
+    (action, home): (RuleAction, &str),
+    terms: &mut PolicyTerms,
+    rules: &mut Vec<NetworkRule>,
+) {
     let [to_ports, icmps, authentication, requires, lists @ ..] = rule.fields(*fields);
     if requires.has_items() {
         requires.report("is not simulated");
@@ -138,6 +146,7 @@ fn add_rules(rule: &SpecValue<'_>, fields: &RuleFields, action: RuleAction, home
         rule.report("combines fields that Cilium accepts only in separate rules");
     }
     let peers = lower_peers(&lists, action, home);
+    terms.names_nodes |= lists[1].has_items();
     // A missing list stands for all peers, but an empty one for none. A rule without any field admits nothing.
     if lists[..5].iter().any(|list| list.is_set() && !list.has_items())
         || icmps.has_items()
@@ -153,7 +162,7 @@ fn add_rules(rule: &SpecValue<'_>, fields: &RuleFields, action: RuleAction, home
     };
     let (mut plain, limit) = (Vec::new(), rules.len() + MAX_INSPECTIONS);
     for item in to_ports.items() {
-        match lower_ports(&item) {
+        match lower_ports(&item, *fields == INGRESS, terms) {
             (ports, None) => plain.extend(ports),
             (_, Some(_)) if action == RuleAction::Deny => item.report("has more than ports, unlike a denial"),
             (_, Some(_)) if rules.len() >= limit => item.report("is one of too many items with rules"),
@@ -232,7 +241,11 @@ fn lower_service(service: &SpecValue<'_>, action: RuleAction) -> PeerCondition {
 }
 
 /// Lowers an item of `toPorts`.
-fn lower_ports(item: &SpecValue<'_>) -> (Vec<NetworkPort>, Option<Inspection>) {
+fn lower_ports(
+    item: &SpecValue<'_>,
+    is_ingress: bool,
+    terms: &mut PolicyTerms,
+) -> (Vec<NetworkPort>, Option<Inspection>) {
     const FIELDS: [&str; 6] = ["ports", "rules", "terminatingTLS", "originatingTLS", "serverNames", "listener"];
     let [ports, rules, others @ ..] = item.fields(FIELDS);
     let mut all = Vec::new();
@@ -258,15 +271,30 @@ fn lower_ports(item: &SpecValue<'_>) -> (Vec<NetworkPort>, Option<Inspection>) {
         .iter()
         .position(SpecValue::is_set)
         .map(|position| Inspection::Other(FIELDS[2 + position], item.digest()));
-    let inspection = other.or_else(|| lower_inspection(&rules));
-    if matches!(inspection, Some(Inspection::Http { .. })) && all.iter().any(|port| port.transport != TRANSPORTS[0]) {
-        ports.report("needs the protocol TCP beside rules.http, or Cilium refuses the policy");
+    let lists = rules.fields(["http", "dns", "kafka", "l7", "l7proto"]);
+    let (has_http, has_dns) = (lists[0].has_items(), lists[1].has_items());
+    terms.needs_proxy |= has_http || has_dns;
+    let is_range = |port: &NetworkPort| matches!(port.ports, PortSelection::Range(first, last) if first != last);
+    let refusals = [
+        (
+            has_http && all.iter().any(|port| port.transport != TRANSPORTS[0]),
+            "needs the protocol TCP beside rules.http",
+        ),
+        (has_http && lists[0].items().any(|rule| rule.is_false()), "has an invalid regular expression"),
+        (has_http && has_dns, "has rules of two protocols"),
+        (has_dns && is_ingress, "has rules.dns for ingress"),
+        (has_dns && (all.is_empty() || all.iter().any(is_range)), "needs single ports beside rules.dns"),
+        ((has_http || has_dns) && all.iter().any(|port| port.ports == PortSelection::All), "has rules for port 0"),
+        (is_ingress && others[3].is_set(), "has a listener for ingress"),
+        (ports.items().nth(MAX_PORTS).is_some(), "has more than 40 ports"),
+    ];
+    if let Some((_, why)) = refusals.iter().find(|(applies, _)| *applies) {
+        item.report(&format!("{why}, so Cilium refuses the policy"));
     }
-    (all, inspection)
+    (all, other.or_else(|| lower_inspection(&rules, &lists)))
 }
 
-fn lower_inspection(rules: &SpecValue<'_>) -> Option<Inspection> {
-    let [http, dns, others @ ..] = rules.fields(["http", "dns", "kafka", "l7", "l7proto"]);
+fn lower_inspection(rules: &SpecValue<'_>, [http, dns, others @ ..]: &[SpecValue<'_>; 5]) -> Option<Inspection> {
     if http.has_items() {
         return Some(Inspection::Http {
             admits_all: http.items().any(|rule| rule.is_empty_map()),

@@ -108,6 +108,10 @@ impl<'v> SpecValue<'v> {
         !self.value.is_null()
     }
 
+    pub(super) fn is_false(&self) -> bool {
+        *self.value == false
+    }
+
     pub(super) fn is_empty_map(&self) -> bool {
         self.value.as_object().is_some_and(serde_json::Map::is_empty)
     }

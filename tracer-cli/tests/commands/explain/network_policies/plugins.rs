@@ -106,7 +106,16 @@ fn the_settings_of_cilium_change_what_policies_decide() {
         (cilium("ingress: [{}]"), policy("shop/p", "ingress: [{from: [{ipBlock: {cidr: 10.0.0.0/8}}]}]"));
     let by_label = |label| cilium(&format!("ingress: [{{fromEndpoints: [{{matchLabels: {{{label}}}}}]}}]"));
     let of_cluster = admin("ClusterNetworkPolicy", "a", "tier: Admin, priority: 1", "action: Deny");
+    let with_nodes = cilium("ingress: [{fromEndpoints: [{}]}], egress: [{toEntities: [all]}, {toNodes: [{}]}]");
+    let with_dns = cilium(
+        "ingress: [{fromEndpoints: [{}]}], egress: [{toEntities: [all]}, {toPorts: [{ports: [{port: '53'}], rules: {dns: [{matchPattern: '*'}]}}]}]",
+    );
+    let [with_nodes, with_dns] = [with_nodes, with_dns].map(|own| own + &policy("shop/p", DENY_INGRESS));
     for (data, policy, expected) in [
+        ("", &with_nodes[..], Open("without enable-node-selector-labels")),
+        ("enable-node-selector-labels: 'true'", &with_nodes, Admits),
+        ("enable-l7-proxy: 'false'", &with_dns, Open("without enable-l7-proxy")),
+        ("", &with_dns, Admits),
         ("enable-policy: default", "", Admits),
         ("enable-policy: always", "", Denies("enable-policy: always")),
         ("enable-policy: never", &closed, Admits),
@@ -204,7 +213,32 @@ fn tiers_and_policies_decide_in_their_order() {
 
 #[test]
 fn an_unreadable_policy_is_a_gap_for_its_pods() {
+    let on_other_port = |ports: &str, rules| {
+        cilium(&format!(
+            "ingress: [{{fromEndpoints: [{{}}]}}, {{toPorts: [{{ports: [{ports}], rules: {{{rules}}}}}]}}]"
+        ))
+    };
+    let (one, many) = ("{port: '81', protocol: TCP}", |count| vec!["{port: '81'}"; count].join(", "));
+    for valid in [on_other_port(one, "http: [{path: '/a/{id}/.*'}]"), on_other_port(&many(40), "")] {
+        check(&valid, WEB, DB, Admits);
+    }
+    let refused = "status: {conditions: [{type: Valid, status: 'False'}]}";
+    let of_cilium = |generation, rules| {
+        let name = format!("shop/c, generation: {generation}");
+        object(
+            "cilium.io/v2",
+            "CiliumNetworkPolicy",
+            &name,
+            &format!("spec: {{endpointSelector: {{}}, {rules}}}, {refused}"),
+        )
+    };
+    check(&of_cilium(1, "ingress: 5"), WEB, DB, Admits);
     for (policy, field) in [
+        (of_cilium(2, "ingress: 5"), "spec.ingress is not a list"),
+        (of_cilium(1, "ingress: [{fromEndpoints: [{}]}]"), "according to its status"),
+        (on_other_port(one, "http: [{path: '*'}]"), "invalid regular expression"),
+        (on_other_port(one, "dns: [{matchPattern: '*'}]"), "rules.dns for ingress"),
+        (on_other_port(&many(41), ""), "more than 40 ports"),
         (cilium("ingress: [{fromMoons: [a]}]"), "spec.ingress[0].fromMoons"),
         (cilium("ingress: 5"), "spec.ingress is not a list"),
         (cilium("ingress: [{fromEndpoints: [{}], fromEntities: [all]}]"), "separate rules"),
@@ -253,7 +287,7 @@ fn cilium_reads_a_cluster_policy_in_its_own_way() {
         (last("Accept") + &cilium("ingress: [{}]"), Open("isolated pod")),
         (last("Pass") + &open + &enabled(""), Open("Baseline passes")),
         (last("Pass") + &open + &config(""), Admits),
-        (enabled("") + &with_nodes, Open("refuse all rules")),
+        (enabled("") + &with_nodes, Open("without enable-node-selector-labels")),
         (enabled("enable-node-selector-labels: 'true'") + &with_nodes, Admits),
     ] {
         check(&objects, WEB, DB, expected);
