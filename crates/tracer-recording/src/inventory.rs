@@ -7,13 +7,14 @@
 
 pub mod file;
 mod recent;
+mod shared;
 mod shed;
 
 use jiff::{SignedDuration, Timestamp};
 use recent::RecentConnections;
+use shared::Shared;
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
-use std::hash::{Hash, Hasher};
 use std::net::{IpAddr, Ipv6Addr};
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -105,10 +106,6 @@ struct ConnectionKey {
     port: u16,
     reporter: Reporter,
 }
-
-/// An interned value that connections share. Equal values use the same `Arc`, so comparing the pointers is enough.
-#[derive(Debug)]
-struct Shared<T>(Arc<T>);
 
 #[derive(Clone, Debug, Default)]
 struct InventoryClient {
@@ -566,36 +563,4 @@ fn memory_size(sends: &SentBytes) -> usize {
     const ALLOCATION: usize = 2 * size_of::<usize>();
     let names = sends.name.iter().chain(&sends.alpn);
     ALLOCATION + size_of::<SentBytes>() + names.map(|name| ALLOCATION + name.len()).sum::<usize>()
-}
-
-impl<T: Eq + Hash> Shared<T> {
-    /// Returns the value in `known` that equals `value`. If there is none, adds `value` to `known`.
-    fn new(value: T, known: &mut HashSet<Arc<T>>) -> Self {
-        if let Some(known) = known.get(&value) {
-            return Self(Arc::clone(known));
-        }
-        let value = Arc::new(value);
-        known.insert(Arc::clone(&value));
-        Self(value)
-    }
-}
-
-impl<T> Clone for Shared<T> {
-    fn clone(&self) -> Self {
-        Self(Arc::clone(&self.0))
-    }
-}
-
-impl<T> PartialEq for Shared<T> {
-    fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
-    }
-}
-
-impl<T> Eq for Shared<T> {}
-
-impl<T> Hash for Shared<T> {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        Arc::as_ptr(&self.0).hash(state);
-    }
 }

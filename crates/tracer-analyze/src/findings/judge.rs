@@ -46,7 +46,7 @@ pub(super) fn judge<'c>(
             && explanation.caveats.contains(&Caveat::Note(GapKind::NetworkPlugin, setting.describe()))
         {
             let says = format!("calls to Services lose mutual TLS or their routes: {}", setting.describe_effect());
-            let gap = Gap::new(GapKind::NetworkPlugin, says).with_remedy(&format!("set {}", setting.repair));
+            let gap = Gap::new(GapKind::NetworkPlugin, says).with_remedy(format!("set {}", setting.repair));
             report.add_gap_for(Vec::new(), gap);
             if explanation.verdict.candidates.iter().all(|own| own.reason.class() != Class::Rejected) {
                 is_sure = false;

@@ -1,6 +1,7 @@
 //! Names the nodes that the timeouts of several problems have in common (`docs/chains.md#nodes`).
 
 use std::collections::BTreeMap;
+use std::fmt::Write;
 use tracer_api::{Problem, ProblemState};
 use tracer_istio::net::Name;
 
@@ -27,7 +28,7 @@ pub(super) fn name_shared_nodes(problems: &mut [Problem]) {
             _ => format!("from or to node {node}"),
         };
         if count > 1 {
-            problem.explanation += &format!(" The connects of {count} problems time out on their way {place}.");
+            let _ = write!(problem.explanation, " The connects of {count} problems time out on their way {place}.");
         }
     }
 }

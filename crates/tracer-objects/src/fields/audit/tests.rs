@@ -7,7 +7,8 @@ use crate::schema::to_open_api;
 use serde_json::json;
 
 /// Words of the rows that no schema has, because only source code defines their fields.
-const WITHOUT_SCHEMA: [&str; 11] = [
+const WITHOUT_SCHEMA: [&str; 12] = [
+    "MeshNetworks ",
     "IstiodEnvironment ",
     "ListenerOptions ",
     "ProxyEnvironment ",
