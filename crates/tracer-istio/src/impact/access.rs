@@ -5,6 +5,8 @@ mod cover;
 mod network;
 mod port;
 
+pub(super) use network::may_admit_less;
+
 pub use port::ServerComparison;
 
 use crate::mesh::facts::{

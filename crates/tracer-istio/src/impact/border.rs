@@ -1,10 +1,12 @@
 //! What other clusters depend on (`docs/clusters.md#changes-at-the-border`). Their objects and their callers are
 //! unknown, so a change of it is a gap.
 
+use super::access::may_admit_less;
 use crate::mesh::facts::{
     FieldScope, Kind, NetworkPeer, NetworkPolicy, ObjectKey, Pod, PolicyDirection, ServerTlsMode,
 };
 use crate::mesh::gateway::ObjectField;
+use crate::mesh::gateway::certificate::list_certificates;
 use crate::mesh::gateway::server::{AnyServer, find_gateways, find_service_targets};
 use crate::mesh::hosts::{is_subset_of, list_patterns};
 use crate::mesh::index::Index;
@@ -14,12 +16,16 @@ use crate::net::{Endpoint, Ktime, Name, OUTSIDE_CLIENT};
 use crate::predict::predict;
 use crate::verdict::Class;
 use crate::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
+use ipnet::{IpAdd, IpNet};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 const UNKNOWN_CALLS: &str = "and the calls of other clusters are unknown";
 /// The largest number of Services that one sentence names.
 const MAX_NAMED: usize = 5;
+/// The largest number of addresses that are tried as that of another cluster.
+const MAX_TRIED: usize = 64;
 
 /// The border in one state of the facts.
 #[derive(Clone, Debug, Default)]
@@ -36,6 +42,8 @@ pub struct BorderState {
     network: Option<Name>,
     /// The namespace of istiod, if there may be other clusters.
     secrets_in: Option<Name>,
+    /// The Secrets that gateways use.
+    certificates: BTreeSet<ObjectKey>,
 }
 
 /// How far the facts show the way to a server. Files may end at any of these steps.
@@ -52,6 +60,7 @@ impl BorderState {
             cluster_id: index.cluster_id().cloned(),
             network: index.network().cloned(),
             secrets_in: index.may_span_clusters().then(|| index.main_revision().istiod.key.namespace.clone()),
+            certificates: list_certificates(index, as_of).into_iter().map(|(_, key)| key).collect(),
             ..Self::default()
         };
         for server in AnyServer::all(index).filter(|own| own.tls_mode() == Some(ServerTlsMode::AutoPassthrough)) {
@@ -91,10 +100,12 @@ impl BorderState {
             self.limits.insert((workload, port), policies.iter().copied().cloned().collect());
         }
         let peers = policies.iter().flat_map(|own| own.ingress.iter().flatten()).flat_map(|rule| &rule.peers);
+        // Each range that remains of a block begins with the block, or right after an exception.
         let blocks = peers.filter_map(|peer| match peer {
-            NetworkPeer::Block { cidr, .. } => Some(cidr.addr()),
+            NetworkPeer::Block { cidr, except } => Some([cidr.network()].into_iter().chain(except.iter().map(follow))),
             _ => None,
         });
+        let blocks = blocks.flatten().take(MAX_TRIED);
         let from = [OUTSIDE_CLIENT].into_iter().chain(blocks).find(|ip| is_admitted(WireEnd::Outside(*ip)));
         let (from, to) = (CallSource::Ip(from.unwrap_or(OUTSIDE_CLIENT)), Endpoint::new(pod.ips[0], port));
         for service in index.keys(Kind::Service).iter().filter_map(|key| index.service(key)) {
@@ -125,7 +136,11 @@ impl BorderState {
             found.push(format!("port {port} no longer exposes all of {host} ({field}), {UNKNOWN_CALLS}"));
         }
         for (id @ (gateway, port), policies) in after.limits.iter().filter(|_| !self.hosts.is_empty()) {
-            found.extend((self.limits.get(id) != Some(policies)).then(|| {
+            let is_narrower = self.limits.get(id).is_none_or(|old| {
+                let [old, new] = [old, policies].map(|all| all.iter().collect::<Vec<_>>());
+                old != new && may_admit_less(&old, &new, PolicyDirection::Ingress)
+            });
+            found.extend(is_narrower.then(|| {
                 format!("network policies may close port {port} of the east-west gateway {gateway}, {UNKNOWN_CALLS}")
             }));
         }
@@ -155,12 +170,20 @@ impl BorderState {
 
     /// Returns a sentence if istiod may reach another cluster with this Secret, or trust its workloads by it.
     pub fn describe_secret(&self, key: &ObjectKey, is_certificate: bool) -> Option<String> {
-        let is_read = !is_certificate || key.name == "cacerts";
+        let is_read = !is_certificate && !self.certificates.contains(key) || key.name == "cacerts";
         (is_read && self.secrets_in.as_ref() == Some(&key.namespace))
             .then(|| describe_setting(&format!("Secret {key}")))
     }
 }
 
 fn describe_setting(what: &str) -> String {
-    format!("a change of {what} can break the calls between clusters, which is not simulated")
+    format!("{what} may change, which can break calls between clusters and is not simulated")
+}
+
+/// Returns the first address after a range.
+fn follow(range: &IpNet) -> IpAddr {
+    match range {
+        IpNet::V4(own) => own.broadcast().saturating_add(1).into(),
+        IpNet::V6(own) => own.broadcast().saturating_add(1).into(),
+    }
 }

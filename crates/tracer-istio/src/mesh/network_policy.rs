@@ -17,7 +17,7 @@ pub use lifelines::{
     CutLifeline, Lifeline, describe_closed_dns_cache, find_all_cut_lifelines, find_all_cut_off_from_dns_cache,
     find_cut_lifelines, is_cut_off_from_dns_cache,
 };
-pub(crate) use lifelines::{XDS_PORT, describe_lifeline_doubt, find_lifelines, has_dns_cache};
+pub(crate) use lifelines::{LifelineFault, XDS_PORT, check_lifeline, find_lifelines, has_dns_cache};
 pub(crate) use matching::{may_name_client, may_select};
 pub use probes::{describe_closed_probe, find_closed_probes};
 

@@ -5,8 +5,7 @@ use super::outcome::{CallSource, Caveat, ClientBytes, Component, MaybeKnown};
 use crate::mesh::facts::{Pod, PolicyDirection};
 use crate::mesh::index::AddressOwner;
 use crate::mesh::network_policy::{
-    Lifeline, SideDecision, WireCheck, WireConnection, WireEnd, describe_dns_filter, describe_lifeline_doubt,
-    find_cut_lifelines,
+    Lifeline, LifelineFault, SideDecision, WireCheck, WireConnection, WireEnd, check_lifeline, describe_dns_filter,
 };
 use crate::mesh::registry::ServiceRegistry;
 use crate::mesh::xds::client_tls::HopEncryption;
@@ -111,18 +110,18 @@ pub(super) fn describe<T: Trace>(
         add_steps(context, &mut path.trace, check, is_denied);
         let doubts = checks.iter().map(|check| check.describe_doubts(index)).filter(|doubts| !doubts.is_empty());
         caveats.extend(doubts.take(MAX_DESCRIBED).flatten().map(Caveat::NetworkPolicy));
-        let cuts = check.sides.iter().flat_map(|side| {
-            let is_client = check.connection.from.pod().is_some_and(|pod| pod.key == side.pod.key);
-            // A server answers without DNS.
-            find_cut_lifelines(index, &side.pod).into_iter().filter(move |cut| is_client || cut.is_of_istiod())
-        });
-        caveats.extend(cuts.map(Caveat::CutLifeline));
-        for side in check.sides.iter().filter(|side| !side.may_deny()) {
-            let needs_dns = side.direction == PolicyDirection::Egress && context.destination_pod().is_none();
-            let lifelines = Lifeline::ALL.into_iter().filter(|own| needs_dns || *own == Lifeline::Istiod);
-            caveats.extend(
-                lifelines.filter_map(|own| describe_lifeline_doubt(index, &side.pod, own)).map(Caveat::NetworkPolicy),
-            );
+        for (side, lifeline) in check.sides.iter().flat_map(|side| Lifeline::ALL.map(|own| (side, own))) {
+            // A server answers without DNS, and a call to a pod's address needs none.
+            let is_client = side.direction == PolicyDirection::Egress;
+            let is_needed = lifeline == Lifeline::Istiod || context.destination_pod().is_none();
+            if is_client || lifeline == Lifeline::Istiod {
+                caveats.extend(check_lifeline(index, &side.pod, lifeline, is_needed && !side.may_deny()).map(
+                    |fault| match fault {
+                        LifelineFault::Cut(cut) => Caveat::CutLifeline(cut),
+                        LifelineFault::Doubt(text) => Caveat::NetworkPolicy(text),
+                    },
+                ));
+            }
         }
         caveats.extend(find_dns_filter(context, &path.sends).map(Caveat::NetworkPolicy));
     }

@@ -45,7 +45,7 @@ pub(super) fn lower_policy(kind: Kind, policy: &object::PluginPolicy, values: &m
         parts.push(part);
     }
     // Cilium has refused the object, and has no earlier version to keep.
-    if faults.count() > 0 && !status.conditions.is_empty() && !status.has_earlier_version {
+    if faults.count() > 0 && !status.conditions.is_empty() && status.is_first_version {
         parts.clear();
     } else if faults.count() == 0 && !status.conditions.is_empty() {
         spec.report("is invalid according to its status");

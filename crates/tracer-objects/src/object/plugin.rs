@@ -28,8 +28,8 @@ api_structs! {
     PluginPolicyStatus {
         /// Only `Valid: False` is kept.
         conditions: Vec<PodCondition>,
-        /// mesh-tracer adds this field to a refused policy that may have had a valid version.
-        has_earlier_version: bool,
+        /// mesh-tracer adds this field to a refused policy with the generation 1.
+        is_first_version: bool,
     }
     /// Cilium's ConfigMap, which has `data`, or an object of Calico, which has `spec`.
     PluginConfig {
@@ -128,7 +128,9 @@ impl Object {
         let tracer_istio::plugin_policy!(Self(policy)) = self else { return };
         policy.has_rules = true;
         policy.status.conditions.retain(|own| own.r#type == "Valid" && own.status == "False");
-        policy.status.has_earlier_version = !policy.status.conditions.is_empty() && policy.metadata.generation != 1;
+        if policy.metadata.generation != 0 {
+            policy.status.is_first_version = !policy.status.conditions.is_empty() && policy.metadata.generation == 1;
+        }
         if reduce(&mut policy.spec, 0).saturating_add(reduce(&mut policy.specs, 0)) > MAX_POLICY_SIZE {
             (policy.spec, policy.specs) = (Value::Null, Value::Null);
             policy.metadata.unread.push(SkippedValue { field: "spec".to_owned(), why: TOO_LARGE.to_owned() });

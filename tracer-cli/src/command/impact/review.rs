@@ -134,12 +134,10 @@ impl ChangeReview {
             kind: GapKind::NetworkPolicy,
             scope: GapScope::Marked,
         }));
-        let is_used = |key: &ObjectKey| before.certificates.iter().any(|(_, own)| own == key);
         let deleted = manifests.deleted_secrets.iter().filter(|key| !key.name.starts_with(SecretName::CONFIG_MAP));
         let written = manifests.secrets.values().filter(|own| !own.is_config_map());
         let secrets = written.map(|own| (&own.key, own.is_certificate)).chain(deleted.map(|key| (key, false)));
-        let secrets =
-            secrets.filter_map(|(key, is_certificate)| border.describe_secret(key, is_certificate || is_used(key)));
+        let secrets = secrets.filter_map(|(key, is_certificate)| border.describe_secret(key, is_certificate));
         gaps.extend(secrets.map(to_border_gap));
         gaps.extend(find_typos(&facts, &workloads, &known_namespaces));
         gaps.extend(find_unknown_namespaces(applied_facts(), &workloads, &known_namespaces));

@@ -154,7 +154,8 @@ fn a_global_service_may_have_backends_elsewhere() {
     assert!(!explain(&local, GUARD).out.contains("another cluster"));
     explain(&global(&shop()), GUARD).assert(0, &["MESH-ROUTED"]);
     let (own, plain) = (service("web", "10.96.0.7"), shop().replace("istio-injection: enabled", ""));
-    impact(&global(&local), &global(&own).replace("'true'", "'false'"), "").assert(1, &["service.cilium.io/global"]);
+    impact(&global(&local), &global(&own).replace("'true'", "'false'"), "")
+        .assert(1, &["global] in Service shop/web may change"]);
     let to_pods = policy("cart", "egress: [{toEndpoints: [{}]}, {toPorts: [{ports: [{port: '53'}]}]}]");
     let numbered = |facts: &str| facts.replace("targetPort: http", "targetPort: 8080");
     impact(&numbered(&global(&plain)), &to_pods, "").assert(1, &["may not be admitted"]);

@@ -373,6 +373,12 @@ fn a_change_of_what_other_clusters_need_is_a_gap() {
         (vec![], ingress("istio-system/in", "{ports: [{port: 15012}]}"), "may close port 15443"),
         (vec![], ingress("istio-system/in", "{ports: [{port: 15012}, {port: 15443}]}"), ""),
         (vec![from("198.51.100.0/24")], from("198.51.100.0/25"), "may close port 15443"),
+        (vec![from("198.51.100.0/25")], from("198.51.100.0/24"), ""),
+        (
+            vec![from("10.9.0.0/16, except: [10.9.0.0/24]")],
+            ingress("shop/in", "{from: [{podSelector: {}}]}"),
+            "no longer reaches",
+        ),
         (vec![from("198.51.100.0/24")], rule("web", "subsets: []"), ""),
         (vec![from("198.51.100.0/24")], ingress("shop/in", "{from: [{podSelector: {}}]}"), "no longer reaches"),
         (vec![], ingress("shop/in", "{from: [{namespaceSelector: {}}]}"), ""),

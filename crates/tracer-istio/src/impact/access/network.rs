@@ -26,12 +26,20 @@ pub(super) fn compare_network(scopes: ScopePair<'_>, direction: PolicyDirection)
     {
         return None;
     }
+    may_admit_less(&old, &new, direction).then_some(())?;
     let [admitted, admits] = [&old, &new].map(|policies| list_admissions(policies, direction));
-    let wide: Vec<_> = admits.iter().collect();
-    (admitted.iter().any(|rule| !covers_connections(&wide, rule)) || may_deny_more(&old, &new, direction))
-        .then_some(())?;
     let is_total = admits.is_empty() && !admitted.is_empty() && decide_alone(scopes[1].index, &new);
     conclude(is_total, list_different(&old, &new).map(|policy| (policy.terms.kind, policy.key.clone())).collect())
+}
+
+pub(in crate::impact) fn may_admit_less(
+    old: &[&NetworkPolicy],
+    new: &[&NetworkPolicy],
+    direction: PolicyDirection,
+) -> bool {
+    let [admitted, admits] = [old, new].map(|policies| list_admissions(policies, direction));
+    let wide: Vec<_> = admits.iter().collect();
+    admitted.iter().any(|rule| !covers_connections(&wide, rule)) || may_deny_more(old, new, direction)
 }
 
 /// Returns whether the policies are read in full, and surely deny all that they do not admit.

@@ -2,8 +2,8 @@
 
 use super::Index;
 use crate::mesh::facts::{
-    Delta, Fact, Kind, LabelOperator, LabelOwner, NetworkPolicy, ObjectKey, PeerCondition, PluginPolicy, Pod,
-    PolicyDirection,
+    Delta, Fact, Inspection, Kind, LabelOperator, LabelOwner, NetworkPolicy, ObjectKey, PeerCondition, PluginPolicy,
+    Pod, PolicyDirection,
 };
 use crate::mesh::network_policy::{NAMESPACE_NAME_LABEL, may_select, sort_by_rank};
 use crate::net::Name;
@@ -22,6 +22,8 @@ pub(super) struct NetworkPolicies {
     /// The namespace is empty for cluster-scoped kinds.
     by_namespace: HashMap<Name, NamespacePolicies>,
     counts: BTreeMap<Kind, usize>,
+    /// Whether a rule on look-ups was ever added. Without one, no call needs their check.
+    had_dns_filter: bool,
 }
 
 #[derive(Debug, Default)]
@@ -60,6 +62,8 @@ impl NetworkPolicies {
             return false;
         }
         self.remove(kind, key);
+        let mut rules = parts.iter().flat_map(|part| part.egress.iter().flatten());
+        self.had_dns_filter |= rules.any(|rule| matches!(rule.terms.inspection.as_deref(), Some(Inspection::Dns(_))));
         let policies = self.by_namespace.entry(key.namespace.clone()).or_default();
         policies.by_label.extend(parts.iter().map(label_entry));
         policies.by_name.insert((key.name.clone(), kind), parts.into());
@@ -139,6 +143,10 @@ impl Index {
     pub fn has_network_policies(&self) -> bool {
         !self.network_policies.by_namespace.is_empty()
             || self.cilium().is_some_and(|cilium| cilium.default_deny.is_some())
+    }
+
+    pub(crate) fn may_filter_dns(&self) -> bool {
+        self.network_policies.had_dns_filter
     }
 
     /// Returns the kinds of network policies that may not be read.

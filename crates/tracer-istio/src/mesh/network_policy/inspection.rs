@@ -91,6 +91,7 @@ impl WireCheck<'_> {
 
 /// Returns a sentence if a rule on DNS may refuse the client's question for a host. `None` stands for an unknown host.
 pub(crate) fn describe_dns_filter(index: &Index, client: &Arc<Pod>, host: Option<&str>) -> Option<String> {
+    index.may_filter_dns().then_some(())?;
     let policies = index.selecting_policies(client, PolicyDirection::Egress);
     let rules = policies.iter().flat_map(|policy| PlacedRule::list(policy, PolicyDirection::Egress));
     let filters = rules.filter_map(|own| match own.rule.terms.inspection.as_deref()? {

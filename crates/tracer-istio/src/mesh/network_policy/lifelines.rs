@@ -1,7 +1,7 @@
 //! The connections that a pod needs besides its calls: to istiod and to the cluster's DNS. A policy that denies one of
 //! them breaks the pod's calls later, or before the first SYN.
 
-use super::{SideCheck, SideDecision, WireConnection, WireEnd, describe_dns_filter};
+use super::{SideCheck, SideDecision, WireCheck, WireConnection, WireEnd, describe_dns_filter};
 use crate::mesh::facts::{Enrolment, Kind, NetworkPeer, ObjectKey, PeerCondition, Pod, PolicyDirection, Transport};
 use crate::mesh::index::Index;
 use crate::net::Name;
@@ -43,6 +43,12 @@ pub struct CutLifeline {
     pub cause: Cause,
     /// The policies that select the denying side, as text.
     pub policies: String,
+}
+
+pub(crate) enum LifelineFault {
+    Cut(CutLifeline),
+    /// A sentence that names the rule which decides, and is not simulated.
+    Doubt(String),
 }
 
 impl CutLifeline {
@@ -203,43 +209,44 @@ fn is_guarded(index: &Index, pod: &Pod, lifeline: Lifeline) -> bool {
 
 /// Returns the lifelines of a pod that NetworkPolicies surely deny.
 pub fn find_cut_lifelines(index: &Index, pod: &Arc<Pod>) -> Vec<CutLifeline> {
-    let find = |lifeline| {
-        is_guarded(index, pod, lifeline).then_some(())?;
-        let mut checks = find_lifelines(index, pod, lifeline)
-            .into_iter()
-            .map(|connection| connection.check(index).with_payload(false));
-        let first = checks.next()?;
-        let side = first.denial().filter(|_| checks.all(|check| check.denial().is_some()))?;
-        if lifeline == Lifeline::Dns && may_resolve_by_cache(index, pod) {
-            return None;
-        }
-        let (port, policies) = (first.connection.port, side.describe_policies());
-        Some(CutLifeline { pod: pod.key.clone(), lifeline, port, cause: side.cause(), policies })
+    let find = |lifeline| match check_lifeline(index, pod, lifeline, false)? {
+        LifelineFault::Cut(cut) => Some(cut),
+        LifelineFault::Doubt(_) => None,
     };
     Lifeline::ALL.into_iter().filter_map(find).collect()
 }
 
-/// Returns a sentence if the pod has this lifeline only by a rule that is not simulated.
-pub(crate) fn describe_lifeline_doubt(index: &Index, pod: &Arc<Pod>, lifeline: Lifeline) -> Option<String> {
-    Kind::PLUGIN_POLICIES
-        .iter()
-        .find(|kind| index.count_objects(**kind) > 0)
-        .filter(|_| is_guarded(index, pod, lifeline))?;
-    let connections = find_lifelines(index, pod, lifeline);
-    if lifeline == Lifeline::Istiod && !connections.is_empty() {
+pub(crate) fn check_lifeline(
+    index: &Index,
+    pod: &Arc<Pod>,
+    lifeline: Lifeline,
+    wants_doubt: bool,
+) -> Option<LifelineFault> {
+    is_guarded(index, pod, lifeline).then_some(())?;
+    let connections = find_lifelines(index, pod, lifeline).into_iter();
+    let mut checks = connections.map(|connection| connection.check(index).with_payload(false));
+    let first = checks.next()?;
+    let open = if first.denial().is_some() { checks.find(|check| check.denial().is_none()) } else { None };
+    let has_cache = || lifeline == Lifeline::Dns && may_resolve_by_cache(index, pod);
+    if let Some(side) = first.denial().filter(|_| open.is_none()) {
+        let (port, policies) = (first.connection.port, side.describe_policies());
+        let cut = CutLifeline { pod: pod.key.clone(), lifeline, port, cause: side.cause(), policies };
+        return (!has_cache()).then_some(LifelineFault::Cut(cut));
+    }
+    wants_doubt.then_some(())?;
+    if lifeline == Lifeline::Istiod && index.may_filter_dns() {
         let host = index.domain().service_host(&index.revision_of(pod).istiod.key);
-        if let filter @ Some(_) = describe_dns_filter(index, pod, Some(&host)) {
-            return filter;
+        if let Some(filter) = describe_dns_filter(index, pod, Some(&host)) {
+            return Some(LifelineFault::Doubt(filter));
         }
     }
-    let mut doubt = None;
-    for check in connections.into_iter().map(|own| own.check(index)).filter(|check| check.denial().is_none()) {
-        check.sides.iter().any(SideCheck::has_unknown_rule).then_some(())?;
-        doubt = doubt.or_else(|| check.describe_doubts(index).into_iter().next());
-    }
+    let (open, is_unknown) =
+        (open.unwrap_or(first), |check: &WireCheck<'_>| check.sides.iter().any(SideCheck::has_unknown_rule));
+    (is_unknown(&open) && checks.all(|check| check.denial().is_some() || is_unknown(&check)) && !has_cache())
+        .then_some(())?;
     let server = if lifeline == Lifeline::Istiod { "istiod" } else { "the cluster's DNS" };
-    let doubt = doubt.filter(|_| lifeline == Lifeline::Istiod || !may_resolve_by_cache(index, pod))?;
-    Some(format!("{} may be cut off from {server}: {doubt}", pod.key))
+    let doubt = open.describe_doubts(index).into_iter().next()?;
+    Some(LifelineFault::Doubt(format!("{} may be cut off from {server}: {doubt}", pod.key)))
 }
 
 /// Returns the cut lifelines of all known pods, for one pod of each workload.

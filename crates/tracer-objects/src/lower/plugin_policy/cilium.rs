@@ -285,7 +285,8 @@ fn lower_ports(
         (has_dns && is_ingress, "has rules.dns for ingress"),
         (has_dns && (all.is_empty() || all.iter().any(is_range)), "needs single ports beside rules.dns"),
         ((has_http || has_dns) && all.iter().any(|port| port.ports == PortSelection::All), "has rules for port 0"),
-        (is_ingress && others[3].is_set(), "has a listener for ingress"),
+        (others[3].is_set() && (is_ingress || has_http || has_dns), "has a listener beside rules or for ingress"),
+        (others[2].has_items() && (has_http || has_dns) && !others[0].is_set(), "needs terminatingTLS"),
         (ports.items().nth(MAX_PORTS).is_some(), "has more than 40 ports"),
     ];
     if let Some((_, why)) = refusals.iter().find(|(applies, _)| *applies) {

@@ -219,7 +219,7 @@ fn an_unreadable_policy_is_a_gap_for_its_pods() {
         ))
     };
     let (one, many) = ("{port: '81', protocol: TCP}", |count| vec!["{port: '81'}"; count].join(", "));
-    for valid in [on_other_port(one, "http: [{path: '/a/{id}/.*'}]"), on_other_port(&many(40), "")] {
+    for valid in [on_other_port(one, "http: [{path: '/a/{id}/.*'}, {path: '/[^[]*'}]"), on_other_port(&many(40), "")] {
         check(&valid, WEB, DB, Admits);
     }
     let refused = "status: {conditions: [{type: Valid, status: 'False'}]}";
@@ -233,11 +233,15 @@ fn an_unreadable_policy_is_a_gap_for_its_pods() {
         )
     };
     check(&of_cilium(1, "ingress: 5"), WEB, DB, Admits);
+    // A tape has this form.
+    check(&of_cilium(0, "ingress: 5").replace("conditions:", "isFirstVersion: true, conditions:"), WEB, DB, Admits);
     for (policy, field) in [
         (of_cilium(2, "ingress: 5"), "spec.ingress is not a list"),
         (of_cilium(1, "ingress: [{fromEndpoints: [{}]}]"), "according to its status"),
         (on_other_port(one, "http: [{path: '*'}]"), "invalid regular expression"),
         (on_other_port(one, "dns: [{matchPattern: '*'}]"), "rules.dns for ingress"),
+        (on_other_port(one, "http: [{}]").replace("rules:", "serverNames: [a], rules:"), "needs terminatingTLS"),
+        (on_other_port(one, "").replace("rules:", "listener: {name: a}, rules:"), "has a listener"),
         (on_other_port(&many(41), ""), "more than 40 ports"),
         (cilium("ingress: [{fromMoons: [a]}]"), "spec.ingress[0].fromMoons"),
         (cilium("ingress: 5"), "spec.ingress is not a list"),
