@@ -7,12 +7,12 @@
 
 pub mod file;
 mod recent;
-mod shared;
+mod interned;
 mod shed;
 
+use interned::Shared;
 use jiff::{SignedDuration, Timestamp};
 use recent::RecentConnections;
-use shared::Shared;
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::net::{IpAddr, Ipv6Addr};

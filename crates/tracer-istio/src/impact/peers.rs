@@ -30,7 +30,11 @@ pub(super) fn hash_all(index: &Index, call: &Call, as_of: Ktime) -> Vec<u64> {
     // A plugin may see a call to a node port before or after its translation, so a change of either decision counts.
     let check_views = |connection: &WireConnection| {
         let views = [connection.before_translation()?, WireConnection { node_port: None, ..connection.clone() }];
-        Some(views.map(|view| view.check(index).possible_denial().map(|side| side.direction)))
+        Some(views.map(|view| {
+            let check = view.check(index);
+            let denials = check.sides.iter().filter(|side| side.may_deny());
+            denials.map(|side| (side.direction, side.is_denied())).collect::<Vec<_>>()
+        }))
     };
     let connections = find_wire_connections(index, call, as_of).into_iter();
     let mut hashes: Vec<u64> = connections

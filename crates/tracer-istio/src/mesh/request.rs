@@ -197,9 +197,10 @@ fn compile_regex(regex: &str) -> Option<Regex> {
 /// Returns `false` for a text that Go surely refuses as a regular expression, such as `*` or `/a(`.
 pub fn may_be_regex(text: &str) -> bool {
     use regex_syntax::ast::ErrorKind::{ClassUnclosed, GroupUnclosed, GroupUnopened, RepetitionMissing};
-    // Go has quoted texts and literal braces, and no nested classes.
+    // Go has quoted texts and literal braces, and a `[` inside a class is literal. A class may start with a literal `]`.
     text.contains(['{', '\\'])
-        || text.matches('[').count() > 1
+        || text.split(']').any(|part| part.matches('[').count() > 1)
+        || text.matches('[').count() > 1 && (text.contains("[]") || text.contains("[^]"))
         || !regex_syntax::ast::parse::Parser::new().parse(text).is_err_and(|error| {
             matches!(error.kind(), ClassUnclosed | GroupUnclosed | GroupUnopened | RepetitionMissing)
         })

@@ -257,6 +257,19 @@ fn breaks_the_calls_to_a_node_port_that_is_gone() {
         let files = [("facts", facts.as_bytes()), ("calls", call.as_bytes()), ("change", change.as_bytes())];
         run(&files, "--facts facts --calls calls -f change").assert(status, &[]);
     }
+
+    // A doubt about the client's egress must not hide a change of the server's ingress.
+    let ingress = |apps: &str| {
+        let peer = format!("{{podSelector: {{matchExpressions: [{{key: app, operator: In, values: [{apps}]}}]}}}}");
+        let spec = format!("{{podSelector: {{matchLabels: {{app: web}}}}, ingress: [{{from: [{peer}]}}]}}");
+        object("networking.k8s.io/v1", "NetworkPolicy", "in", &spec)
+    };
+    let facts = facts + &ingress("cart");
+    for (apps, status) in [("other", 1), ("cart, other", 0)] {
+        let change = ingress(apps);
+        let files = [("facts", facts.as_bytes()), ("calls", call.as_bytes()), ("change", change.as_bytes())];
+        run(&files, "--facts facts --calls calls -f change").assert(status, &[]);
+    }
 }
 
 #[test]

@@ -239,6 +239,7 @@ fn an_unreadable_policy_is_a_gap_for_its_pods() {
         (of_cilium(2, "ingress: 5"), "spec.ingress is not a list"),
         (of_cilium(1, "ingress: [{fromEndpoints: [{}]}]"), "according to its status"),
         (on_other_port(one, "http: [{path: '*'}]"), "invalid regular expression"),
+        (on_other_port(one, "http: [{path: '/v[0-9]+/([a-z]+'}]"), "invalid regular expression"),
         (on_other_port(one, "dns: [{matchPattern: '*'}]"), "rules.dns for ingress"),
         (on_other_port(one, "http: [{}]").replace("rules:", "serverNames: [a], rules:"), "needs terminatingTLS"),
         (on_other_port(one, "").replace("rules:", "listener: {name: a}, rules:"), "has a listener"),
@@ -252,6 +253,32 @@ fn an_unreadable_policy_is_a_gap_for_its_pods() {
         check(&policy, WEB, DB, Open(field));
         check(&policy, JOB, WORLD, Admits);
     }
+}
+
+#[test]
+fn cilium_refuses_a_listener_for_egress_only_beside_rules() {
+    let with_listener = |rules: &str| {
+        let port = format!("{{ports: [{{port: '81', protocol: TCP}}], listener: {{name: a}}, {rules}}}");
+        cilium(&format!("egress: [{{toEntities: [all]}}, {{toPorts: [{port}]}}]"))
+    };
+    check(&with_listener(""), WEB, DB, Admits);
+    check(&with_listener("rules: {http: [{}]}"), WEB, DB, Open("has a listener"));
+}
+
+#[test]
+fn a_rule_for_dns_is_a_doubt_if_cilium_hides_the_label_of_its_policy() {
+    let label = "statefulset.kubernetes.io/pod-name: cart-0";
+    let dns = "egress: [{ports: [{port: 53, protocol: UDP}]}]";
+    let has_doubt = |settings: String| {
+        let cluster = shop(&[
+            settings,
+            pod("shop/cart-0", "10.0.1.9", label, "", "nodeName: n1"),
+            policy("shop/own", "policyTypes: [Egress], egress: [{ports: [{port: 443}]}]"),
+            policy("shop/dns", &format!("podSelector: {{matchLabels: {{{label}}}}}, policyTypes: [Egress], {dns}")),
+        ]);
+        ask(&cluster, "shop/cart-0", WORLD).to_string().contains("may be cut off from the cluster's DNS")
+    };
+    assert_eq!([config("enable-policy: default"), String::new()].map(has_doubt), [true, false]);
 }
 
 #[test]
