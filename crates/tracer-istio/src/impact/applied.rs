@@ -2,8 +2,8 @@
 
 use crate::mesh::enrolment::{DATAPLANE_MODE, requests_ambient};
 use crate::mesh::facts::{
-    AmbientCapture, Enrolment, Fact, Gateway, GatewayListener, Kind, Labels, ListenerStatus, ObjectKey, Pod, Service,
-    ServiceKind, Timestamp,
+    AmbientCapture, Enrolment, Fact, Gateway, GatewayListener, Kind, Labels, ListenerStatus, ObjectKey, PluginPolicy,
+    Pod, Service, ServiceKind, Timestamp,
 };
 use crate::mesh::index::Index;
 use crate::net::Name;
@@ -85,6 +85,11 @@ pub(super) fn merge_with_current(index: &Index, fact: &Fact) -> Result<Option<Fa
         Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TCPRoute(route) | Fact::TLSRoute(route) => {
             route.created = created;
         }
+        crate::plugin_policy!(Fact(policy)) => {
+            if let Some(crate::plugin_policy!(Fact(current))) = current_fact(index, fact) {
+                keep_first_version(policy, &current);
+            }
+        }
         Fact::EndpointSlice(_)
         | Fact::MeshConfig(_)
         | Fact::WorkloadEntry(_)
@@ -95,7 +100,6 @@ pub(super) fn merge_with_current(index: &Index, fact: &Fact) -> Result<Option<Fa
         | Fact::TrafficExtension(_)
         | Fact::ProxyConfig(_)
         | Fact::NetworkPolicy(_)
-        | crate::plugin_policy!(Fact(_))
         | crate::plugin_config!(Fact(_))
         | Fact::GatewayClass(_)
         | Fact::ReferenceGrant(_)
@@ -119,6 +123,13 @@ fn keep_listener_status(listeners: &mut [GatewayListener], current: &[GatewayLis
         let same = current.iter().find(|known| known.name == listener.name && known.tls == listener.tls);
         listener.status = same.map_or(ListenerStatus::Unknown, |known| known.status.clone());
     }
+}
+
+/// The API server ignores the `generation` of a manifest, and raises it only if a spec changes.
+fn keep_first_version(policy: &mut PluginPolicy, current: &PluginPolicy) {
+    let is_same = policy.parts.iter().map(|own| own.terms.digest).eq(current.parts.iter().map(|own| own.terms.digest));
+    let is_first = is_same && current.parts.iter().any(|own| own.terms.is_first_version);
+    policy.parts.iter_mut().for_each(|own| own.terms.is_first_version = is_first);
 }
 
 /// Keeps the node ports that the API server has chosen, because manifests usually have none.

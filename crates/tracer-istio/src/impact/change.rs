@@ -11,6 +11,7 @@ use crate::mesh::endpoint_controller::write_slices_among;
 use crate::mesh::enrolment::requests_ambient;
 use crate::mesh::facts::{Delta, Fact, Kind, Labels, ObjectKey, Pod, Service, UnreadObject};
 use crate::mesh::index::Index;
+use crate::mesh::network_policy::is_refused;
 use crate::net::{Ktime, Name};
 use rustc_hash::FxHashMap as HashMap;
 use std::collections::BTreeSet;
@@ -95,6 +96,10 @@ impl ChangedFacts<'_> {
             }
             // Certificates are not read, so the backend may not fit the new policy.
             let is_unsimulated = is_unsimulated || kind == Kind::BackendTLSPolicy && self.has_changed(kind, &key);
+            // Cilium keeps the current version, which may select other pods.
+            let is_unsimulated = is_unsimulated
+                || action == ObjectAction::Configured
+                    && delta.fact().is_some_and(|new| is_refused_fact(&self.trial, new));
             self.objects.push(ChangedObject { kind, key, action, is_unsimulated });
         }
         self.rewrite_slices(stale_services);
@@ -315,6 +320,10 @@ fn is_unsimulated_fact(fact: &Fact) -> bool {
         crate::plugin_policy!(Fact(policy)) => policy.parts.iter().any(|part| part.is_partial || part.is_for_nodes()),
         _ => is_unsimulated(fact.kind()),
     }
+}
+
+fn is_refused_fact(index: &Index, fact: &Fact) -> bool {
+    matches!(fact, crate::plugin_policy!(Fact(policy)) if policy.parts.iter().any(|part| is_refused(index, part)))
 }
 
 impl Index {

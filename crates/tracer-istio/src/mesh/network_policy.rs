@@ -18,7 +18,7 @@ pub use lifelines::{
     find_cut_lifelines, is_cut_off_from_dns_cache,
 };
 pub(crate) use lifelines::{LifelineFault, XDS_PORT, check_lifeline, find_lifelines, has_dns_cache};
-pub(crate) use matching::{may_name_client, may_select};
+pub(crate) use matching::{is_refused, may_name_client, may_select};
 pub use probes::{describe_closed_probe, find_closed_probes};
 
 use super::facts::{Enrolment, Kind, NetworkPolicy, NetworkRule, ObjectKey, Pod, PolicyDirection, Transport};
@@ -79,6 +79,10 @@ pub struct SideCheck<'a> {
     /// The rule behind a denial or a doubt. `None` if the connection only lacks a rule that admits it.
     pub denying_rule: Option<PlacedRule<'a>>,
     pub inspection: Option<WireInspection<'a>>,
+    /// The policy that raises the doubt. Another one may have the denial.
+    doubted: Option<&'a NetworkPolicy>,
+    /// A policy that would select the pod, if Cilium had not refused its first version.
+    refused: Option<&'a NetworkPolicy>,
 }
 
 /// A rule with its place.
@@ -121,10 +125,17 @@ pub enum PolicyDoubt {
     IgnoredKind(Kind),
     /// Cilium 1.20 can do this, although Kubernetes specifies otherwise.
     CiliumDiffers(&'static str),
-    /// Without this setting, Cilium refuses a policy that has this.
-    Refused(&'static str, &'static str),
+    /// Cilium refuses a policy, and may keep an earlier version of it.
+    Refused(PolicyRefusal),
     /// Cilium may hide this label from policies.
     HiddenLabel(Name),
+}
+
+/// Without this setting, Cilium refuses a policy that has this feature.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PolicyRefusal {
+    setting: &'static str,
+    feature: &'static str,
 }
 
 impl WireConnection {

@@ -96,6 +96,7 @@ fn read_enforcement(key: &ObjectKey, data: &PluginValues, values: &mut ValuePars
     let (hidden_labels, kept_labels) = read_label_filter(data.get("labels"));
     CiliumEnforcement {
         cluster: to_name(Some(data.get("cluster-name")).filter(|name| !name.is_empty()).unwrap_or("default")),
+        is_alone: data.get("cluster-id") == "0",
         ignored_kinds,
         default_deny,
         selects_nodes: read("enable-node-selector-labels") == Some(true),

@@ -56,6 +56,7 @@ pub(super) fn lower_policy(kind: Kind, policy: &object::PluginPolicy, values: &m
         .fold((false, false), |(nodes, proxy), own| (nodes || own.terms.names_nodes, proxy || own.terms.needs_proxy));
     for part in &mut parts {
         (part.terms.names_nodes, part.terms.needs_proxy) = (names_nodes, needs_proxy);
+        part.terms.is_first_version = status.is_first_version && (names_nodes || needs_proxy);
     }
     for part in parts.iter_mut().filter(|_| is_cut || faults.count() > 0) {
         (part.is_partial, part.ingress, part.egress) = (true, Some(Vec::new()), Some(Vec::new()));

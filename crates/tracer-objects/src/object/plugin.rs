@@ -28,7 +28,7 @@ api_structs! {
     PluginPolicyStatus {
         /// Only `Valid: False` is kept.
         conditions: Vec<PodCondition>,
-        /// mesh-tracer adds this field to a refused policy with the generation 1.
+        /// mesh-tracer adds this field to a policy with the generation 1 that Cilium may have refused.
         is_first_version: bool,
     }
     /// Cilium's ConfigMap, which has `data`, or an object of Calico, which has `spec`.
@@ -60,13 +60,14 @@ const MAX_DEPTH: usize = 20;
 pub struct PluginValues(BTreeMap<String, String>);
 
 impl PluginValues {
-    const KEPT: [&str; 24] = [
+    const KEPT: [&str; 25] = [
         "allow-localhost",
         "bpf-lb-sock",
         "bpf-lb-sock-hostns-only",
         "bpfConnectTimeLoadBalancing",
         "bpfConnectTimeLoadBalancingEnabled",
         "bpfEnabled",
+        "cluster-id",
         "cluster-name",
         "cni-exclusive",
         "defaultAction",
@@ -125,11 +126,13 @@ impl<'de> Deserialize<'de> for PluginValues {
 impl Object {
     /// Removes from a decoded policy of a plugin what must not be kept.
     pub(super) fn reduce_plugin_policy(&mut self) {
+        let lacks_status = matches!(self, Self::ClusterNetworkPolicy(_));
         let tracer_istio::plugin_policy!(Self(policy)) = self else { return };
         policy.has_rules = true;
         policy.status.conditions.retain(|own| own.r#type == "Valid" && own.status == "False");
         if policy.metadata.generation != 0 {
-            policy.status.is_first_version = !policy.status.conditions.is_empty() && policy.metadata.generation == 1;
+            let may_be_refused = lacks_status || !policy.status.conditions.is_empty();
+            policy.status.is_first_version = may_be_refused && policy.metadata.generation == 1;
         }
         if reduce(&mut policy.spec, 0).saturating_add(reduce(&mut policy.specs, 0)) > MAX_POLICY_SIZE {
             (policy.spec, policy.specs) = (Value::Null, Value::Null);

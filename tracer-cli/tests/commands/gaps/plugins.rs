@@ -310,7 +310,14 @@ fn a_new_render_is_compared_in_the_parts_that_no_call_touches() {
             )
     };
     let of_nodes = object("cilium.io/v2", "CiliumClusterwideNetworkPolicy", "n", "{nodeSelector: {}, ingress: [{}]}");
+    let refusable = |more| {
+        cluster_policy("generation: 1", "Deny", TO_NODES).replace("namespaces: {}", "namespaces: {matchLabels: {a: b}}")
+            + &cilium(&format!("{CLUSTER_POLICIES}, {more}"))
+    };
     for (old, new, status) in [
+        (refusable(""), refusable("enable-node-selector-labels: 'true'"), 1),
+        (refusable(""), refusable("").replace(TO_NODES, ""), 1),
+        (refusable(""), refusable("enable-l7-proxy: 'true'"), 0),
         (names("{matchName: a.example}"), names("{matchName: b.example}"), 1),
         (names("{matchName: a.example}"), names("{matchName: b.example}, {matchName: a.example}"), 0),
         (above_baseline("cart, audit"), above_baseline("cart"), 1),
@@ -346,4 +353,29 @@ fn an_uncertain_rule_hides_no_cut_from_dns() {
     for peer in ["nets: [169.254.169.254/32]", "namespaceSelector: global()"] {
         analyze(&egress(&format!("{{action: Deny, destination: {{{peer}}}}}, {{action: Allow}}")), "").assert(0, &[]);
     }
+}
+
+/// Returns a ClusterNetworkPolicy for the ingress of web, which Cilium refuses by default if it has `nodes`.
+fn cluster_policy(metadata: &str, action: &str, egress: &str) -> String {
+    let subject = "{pods: {namespaceSelector: {}, podSelector: {matchLabels: {app: web}}}}";
+    let ingress = format!("[{{action: {action}, from: [{{namespaces: {{}}}}]}}]");
+    let spec = format!("{{tier: Admin, priority: 1, subject: {subject}, ingress: {ingress}, egress: [{egress}]}}");
+    object("policy.networking.k8s.io/v1alpha2", "ClusterNetworkPolicy", "a", &spec).replace("namespace: shop", metadata)
+}
+
+const TO_NODES: &str = "{action: Accept, to: [{nodes: {}}]}";
+const CLUSTER_POLICIES: &str = "enable-k8s-cluster-network-policy: 'true'";
+
+#[test]
+fn the_generation_of_a_manifest_says_nothing_about_earlier_versions() {
+    let facts = shop() + &cilium(CLUSTER_POLICIES);
+    // Cilium refuses the edit of an exported policy, and keeps the denial.
+    let edited = cluster_policy("generation: 1", "Accept", TO_NODES);
+    let denying = facts.clone() + &cluster_policy("generation: 1", "Deny", "");
+    impact(&denying, &edited, "").assert(1, &["keeps any earlier version"]);
+    impact(&denying, &edited.replace("app: web", "app: other"), "").assert(1, &["is not simulated"]);
+    let refused = facts + &cluster_policy("generation: 1", "Deny", TO_NODES);
+    impact(&refused, &cluster_policy("", "Deny", TO_NODES), "").assert(0, &["unchanged"]);
+    let setting = cilium(&format!("{CLUSTER_POLICIES}, enable-node-selector-labels: 'true'"));
+    impact(&refused, &setting, "").assert(1, &["breaks"]);
 }

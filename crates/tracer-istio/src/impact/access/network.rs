@@ -10,8 +10,9 @@ use rustc_hash::FxHashMap as HashMap;
 pub(super) fn compare_network(scopes: ScopePair<'_>, direction: PolicyDirection) -> Option<Narrowing> {
     let [old, new] = scopes.map(|scope| scope.index.selecting_policies(scope.proxy, direction));
     let is_stricter = |policy: &&&NetworkPolicy| {
-        let [(old_tier, was_ignored), (tier, is_ignored)] = scopes.map(|scope| find_enforcement(scope.index, policy));
-        old_tier.is_some() && old_tier != tier || was_ignored && !is_ignored
+        let [(old_tier, was_ignored, was_refused), (tier, is_ignored, is_refused)] =
+            scopes.map(|scope| find_enforcement(scope.index, policy));
+        old_tier.is_some() && old_tier != tier || was_ignored && !is_ignored || was_refused != is_refused
     };
     if let loss @ Some(_) =
         conclude(false, new.iter().filter(is_stricter).map(|own| (own.terms.kind, own.key.clone())).collect())

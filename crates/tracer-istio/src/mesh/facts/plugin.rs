@@ -42,6 +42,8 @@ pub enum Enforcement {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CiliumEnforcement {
     pub cluster: Name,
+    /// Whether `cluster-id` is 0, which rules out a Cluster Mesh.
+    pub is_alone: bool,
     /// The kinds of policies by which Cilium drops nothing.
     pub ignored_kinds: Vec<Kind>,
     /// The policy for all pods that `enable-policy: always` stands for.

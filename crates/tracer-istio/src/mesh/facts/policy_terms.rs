@@ -24,6 +24,8 @@ pub struct PolicyTerms {
     pub names_nodes: bool,
     /// Whether the object has Cilium's rules on HTTP or DNS.
     pub needs_proxy: bool,
+    /// Whether Cilium has no earlier version to keep if it refuses the object for one of these two reasons.
+    pub is_first_version: bool,
 }
 
 /// A group of policies that decides a connection, or passes it to the next group.
@@ -106,6 +108,8 @@ pub enum PeerClass {
     ApiServer,
     /// An address outside the cluster.
     World,
+    /// A pod of another cluster in Cilium's Cluster Mesh.
+    OtherCluster,
     /// If Cilium enforces the policy: any end but a pod, and possibly a pod.
     AnyForCilium,
     Ipv4,
@@ -152,6 +156,7 @@ impl PolicyTerms {
             digest: 0,
             names_nodes: false,
             needs_proxy: false,
+            is_first_version: false,
         }
     }
 

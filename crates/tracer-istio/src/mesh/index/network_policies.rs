@@ -5,7 +5,7 @@ use crate::mesh::facts::{
     Delta, Fact, Inspection, Kind, LabelOperator, LabelOwner, NetworkPolicy, ObjectKey, PeerCondition, PluginPolicy,
     Pod, PolicyDirection,
 };
-use crate::mesh::network_policy::{NAMESPACE_NAME_LABEL, may_select, sort_by_rank};
+use crate::mesh::network_policy::{NAMESPACE_NAME_LABEL, is_refused, may_select, sort_by_rank};
 use crate::net::Name;
 use rustc_hash::FxHashMap as HashMap;
 use smallvec::SmallVec;
@@ -200,9 +200,11 @@ impl Index {
         self.network_policies.by_namespace.values().flat_map(|policies| policies.by_name.values()).flatten()
     }
 
-    /// Returns whether the network plugin applies a policy to this direction.
+    /// Returns whether the network plugin applies a policy to this direction. It may apply an earlier version of a
+    /// refused one to both.
     pub(crate) fn applies_to(&self, policy: &NetworkPolicy, direction: PolicyDirection) -> bool {
         policy.rules(direction).is_some() && (policy.terms.unlisted != Some(direction) || self.cilium().is_some())
+            || !policy.terms.is_first_version && is_refused(self, policy)
     }
 
     /// Returns whether a policy may select a pod of this namespace.
@@ -214,6 +216,15 @@ impl Index {
 
     /// Returns the policies of all kinds that may apply to a pod for this direction.
     pub fn selecting_policies(&self, pod: &Pod, direction: PolicyDirection) -> SelectingPolicies<'_> {
+        self.split_selecting_policies(pod, direction).0
+    }
+
+    /// Returns these policies, and one that would be among them if Cilium had not refused its first version.
+    pub(crate) fn split_selecting_policies(
+        &self,
+        pod: &Pod,
+        direction: PolicyDirection,
+    ) -> (SelectingPolicies<'_>, Option<&NetworkPolicy>) {
         let home = &pod.key.namespace;
         self.need_namespace(home);
         let selects = |policy: &&NetworkPolicy| self.applies_to(policy, direction) && may_select(self, policy, pod);
@@ -234,6 +245,11 @@ impl Index {
             }
         }
         sort_by_rank(self, &mut found);
-        found
+        let has_no_effect = |policy: &NetworkPolicy| policy.terms.is_first_version && is_refused(self, policy);
+        let refused = found.iter().copied().find(|policy| has_no_effect(policy));
+        if refused.is_some() {
+            found.retain(|policy| !has_no_effect(policy));
+        }
+        (found, refused)
     }
 }

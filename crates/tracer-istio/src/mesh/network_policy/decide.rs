@@ -3,7 +3,7 @@
 //! A rule that may match is followed both ways. The decision is certain if all ways agree.
 
 use super::inspection::WireInspection;
-use super::matching::{RuleMatch, SideView, match_subject};
+use super::matching::{RuleMatch, SideView, find_refusal, is_refused, match_subject};
 use super::{PlacedRule, PolicyDoubt, SideCheck, SideDecision, WireConnection, WireEnd};
 use crate::mesh::facts::{
     Enforcement, Kind, NetworkPolicy, ObjectKey, Pod, PolicyDirection, PolicyOrder, PolicyTerms, PolicyTier, RuleAction,
@@ -15,9 +15,10 @@ use std::sync::Arc;
 #[derive(Default)]
 struct PolicyEnds<'a> {
     admission: Option<SideDecision<'a>>,
-    /// The first tier that may deny it, and its rule unless the tier's default does.
+    /// The first rule that may deny it with its tier, or else the first tier whose default may.
     denial: Option<(&'a PolicyTier, Option<PlacedRule<'a>>)>,
     doubt: Option<PolicyDoubt>,
+    doubted: Option<&'a NetworkPolicy>,
     /// Whether it may leave the current tier by a rule.
     may_pass: bool,
 }
@@ -35,11 +36,13 @@ fn find_tier(index: &Index, tier: &PolicyTier) -> Option<(PolicyOrder, bool)> {
     }
 }
 
-/// Returns what other objects decide about a policy: the result of [`find_tier`], and whether Cilium ignores its kind.
-pub(crate) fn find_enforcement(index: &Index, policy: &NetworkPolicy) -> (Option<(PolicyOrder, bool)>, bool) {
+/// Returns what other objects decide about a policy: the result of [`find_tier`], whether Cilium ignores its kind, and
+/// whether Cilium refuses it for lack of a setting.
+pub(crate) fn find_enforcement(index: &Index, policy: &NetworkPolicy) -> (Option<(PolicyOrder, bool)>, bool, bool) {
     (
         find_tier(index, &policy.terms.tier),
         index.cilium().is_some_and(|own| own.ignored_kinds.contains(&policy.terms.kind)),
+        is_refused(index, policy),
     )
 }
 
@@ -76,9 +79,17 @@ pub(super) fn check_side<'a>(
     direction: PolicyDirection,
 ) -> Option<SideCheck<'a>> {
     let pod = connection.subject_and_peer(direction).0.pod()?;
-    let (policies, decision) = (index.selecting_policies(pod, direction), SideDecision::NotIsolated);
-    let mut side =
-        SideCheck { direction, pod: Arc::clone(pod), policies, decision, denying_rule: None, inspection: None };
+    let (policies, refused) = index.split_selecting_policies(pod, direction);
+    let mut side = SideCheck {
+        direction,
+        pod: Arc::clone(pod),
+        policies,
+        decision: SideDecision::NotIsolated,
+        denying_rule: None,
+        inspection: None,
+        doubted: None,
+        refused,
+    };
     if side.policies.is_empty() {
         return Some(side);
     }
@@ -86,6 +97,8 @@ pub(super) fn check_side<'a>(
     let probe = connection.find_probe_address().filter(|_| is_ingress).map(WireEnd::Outside);
     let view = SideView::new(index, connection, direction, probe.as_ref(), &side.policies);
     let mut ends = PolicyEnds::default();
+    // An earlier version of a ClusterNetworkPolicy may be in the first tier.
+    ends.add_kept_version(index, side.policies.iter().filter(|policy| !policy.terms.is_of_cilium()));
     let tiers = || side.policies.chunk_by(|one, other| one.terms.tier == other.terms.tier);
     let is_late = |tier: &[&NetworkPolicy]| {
         tier[0].terms.tier == PolicyTier::Default
@@ -114,13 +127,13 @@ pub(super) fn check_side<'a>(
             .and_then(|own| check_side(index, &own, direction))
             .filter(SideCheck::may_deny)
     {
-        return Some(SideCheck { decision: SideDecision::Doubtful(PolicyDoubt::NodePort), ..earlier });
+        return Some(SideCheck { decision: SideDecision::Doubtful(PolicyDoubt::NodePort), doubted: None, ..earlier });
     }
     let is_own_node = is_ingress
         && connection.node_port.is_none()
         && view.peer.node().is_some_and(|node| *node == pod.node && !node.is_empty())
         && index.cilium().is_none_or(|cilium| !cilium.guards_own_node);
-    let PolicyEnds { admission, denial, doubt, .. } = ends;
+    let PolicyEnds { admission, denial, doubt, doubted, .. } = ends;
     if let Some(admission) = admission.as_ref().filter(|_| !is_own_node) {
         side.inspection = WireInspection::find(&view, &side, admission);
     }
@@ -128,7 +141,8 @@ pub(super) fn check_side<'a>(
     if is_own_node && (rule.is_none() || !view.is_cilium) {
         return Some(SideCheck { decision: SideDecision::FromOwnNode, ..side });
     }
-    let doubt = doubt.filter(|_| admission.is_some());
+    let of_rules = doubt.filter(|_| admission.is_some());
+    let doubt = of_rules.clone();
     let doubt = match probe {
         Some(WireEnd::Outside(ip)) => doubt.or(Some(PolicyDoubt::ProbeAddress(ip))),
         _ if rule.is_some() => doubt,
@@ -140,6 +154,7 @@ pub(super) fn check_side<'a>(
                 .or(connection.node_port.is_some().then_some(PolicyDoubt::NodePort))
         }
     };
+    side.doubted = doubted.filter(|_| doubt == of_rules);
     side.policies.retain(|policy| rule.map_or(policy.terms.tier == *tier, |own| std::ptr::eq(own.policy, *policy)));
     Some(SideCheck { decision: doubt.map_or(SideDecision::Denied, SideDecision::Doubtful), denying_rule: rule, ..side })
 }
@@ -168,6 +183,7 @@ impl<'a> PolicyEnds<'a> {
         if of_cilium.any(|policy| self.apply_rules(view, pod, policy, Some(RuleAction::Deny))) {
             return false;
         }
+        self.add_kept_version(view.index, policies.iter());
         // Kubernetes leaves the order within one priority to the plugin.
         let has_ties = matches!(tier, PolicyTier::Admin | PolicyTier::Baseline);
         for tied in policies.chunk_by(|one, other| has_ties && one.terms.order == other.terms.order) {
@@ -193,7 +209,7 @@ impl<'a> PolicyEnds<'a> {
             }
             self.denial.get_or_insert((&policy.terms.tier, None));
             let RuleMatch::Maybe(doubt) = match_subject(view.index, policy, pod) else { return true };
-            self.doubt.get_or_insert(doubt);
+            self.add_doubt(policy, doubt);
         }
         false
     }
@@ -214,11 +230,12 @@ impl<'a> PolicyEnds<'a> {
             match found.rule.terms.action {
                 _ if matched == RuleMatch::No => continue,
                 RuleAction::Allow => self.admission = Some(SideDecision::Admitted(found)),
-                RuleAction::Deny => _ = self.denial.get_or_insert((&policy.terms.tier, Some(found))),
+                RuleAction::Deny if matches!(self.denial, Some((_, Some(_)))) => {}
+                RuleAction::Deny => self.denial = Some((&policy.terms.tier, Some(found))),
                 RuleAction::Pass => self.may_pass = true,
             }
             let RuleMatch::Maybe(doubt) = matched.and(|| match_subject(view.index, policy, pod)) else { return true };
-            self.doubt.get_or_insert(doubt);
+            self.add_doubt(policy, doubt);
             if is_last {
                 break;
             }
@@ -236,7 +253,25 @@ impl<'a> PolicyEnds<'a> {
             && policies.iter().any(|policy| policy.terms.is_isolating(view.direction))
         {
             self.denial.get_or_insert((&pass.policy.terms.tier, Some(pass)));
-            self.doubt.get_or_insert(PolicyDoubt::CiliumDiffers("deny what a rule of the tier Baseline passes"));
+            self.add_doubt(pass.policy, PolicyDoubt::CiliumDiffers("deny what a rule of the tier Baseline passes"));
+        }
+    }
+
+    /// Notes a doubt that this policy raises, unless there is an earlier one.
+    fn add_doubt(&mut self, policy: &'a NetworkPolicy, doubt: PolicyDoubt) {
+        if self.doubt.is_none() {
+            (self.doubt, self.doubted) = (Some(doubt), Some(policy));
+        }
+    }
+
+    /// Notes the unknown rules of the version that Cilium keeps if it refuses one of these policies.
+    fn add_kept_version<'p>(&mut self, index: &Index, mut policies: impl Iterator<Item = &'p &'a NetworkPolicy>)
+    where
+        'a: 'p,
+    {
+        if let Some((policy, refusal)) = policies.find_map(|own| Some((*own, find_refusal(index, own)?))) {
+            self.add_doubt(policy, PolicyDoubt::Refused(refusal));
+            self.add_unknown(Some(&policy.terms.tier), PolicyDoubt::Refused(refusal));
         }
     }
 

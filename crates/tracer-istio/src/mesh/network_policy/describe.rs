@@ -1,7 +1,7 @@
 //! The texts for what NetworkPolicies decide: the policies that select a pod, and the rule that comes nearest.
 
-use super::matching::{RuleMatch, SideView};
-use super::{PlacedRule, PolicyDoubt, SideCheck, SideDecision, WireCheck, WireConnection, WireEnd};
+use super::matching::{RuleMatch, SideView, find_refusal};
+use super::{PlacedRule, PolicyDoubt, PolicyRefusal, SideCheck, SideDecision, WireCheck, WireConnection, WireEnd};
 use crate::mesh::facts::{
     Kind, LabelExpression, LabelOperator, LabelOwner, LabelSelector, NetworkPeer, NetworkPolicy, NetworkPort,
     NetworkRule, PeerClass, PeerCondition, PolicyDirection, PortSelection, RuleAction, TextPlace, Transport,
@@ -63,8 +63,16 @@ impl WireCheck<'_> {
     }
 
     /// Names the rule that denies the connection. Without one, names the policies that select the pod, and the rule
-    /// that comes nearest to admitting it.
+    /// that comes nearest to admitting it. Adds a policy that Cilium has refused, because it may be meant to admit it.
     pub fn describe_denial(&self, index: &Index, side: &SideCheck<'_>) -> String {
+        let denial = self.describe_rules(index, side);
+        match side.refused.and_then(|policy| Some((policy, find_refusal(index, policy)?))) {
+            Some((own, refusal)) => format!("{denial}; {} {} has no effect: {refusal}", own.terms.kind.name(), own.key),
+            None => denial,
+        }
+    }
+
+    fn describe_rules(&self, index: &Index, side: &SideCheck<'_>) -> String {
         let (selecting, field) = (side.describe_policies(), side.direction.field());
         if let Some(own @ PlacedRule { policy, rule, .. }) = side.denying_rule {
             let ports = describe_ports(rule);
@@ -108,7 +116,11 @@ impl WireCheck<'_> {
                 }
                 _ => None,
             };
-            let value = unread.map(|value| format!(" ({value})")).unwrap_or_default();
+            let is_named = |own: &NetworkPolicy| side.policies.iter().any(|named| std::ptr::eq(*named, own));
+            let other = side.doubted.filter(|own| !is_named(own));
+            let value = (unread.map(|value| format!(" ({value})")))
+                .or_else(|| other.map(|own| format!(" (see {} {})", own.terms.kind.name(), own.key)))
+                .unwrap_or_default();
             doubts.extend(
                 doubt.map(|doubt| format!("{} and may deny the call: {doubt}{value}", side.describe_policies())),
             );
@@ -231,6 +243,7 @@ impl Display for PeerCondition {
                 PeerClass::OtherNode => "other nodes",
                 PeerClass::ApiServer => "the API server",
                 PeerClass::World => "outside addresses",
+                PeerClass::OtherCluster => "the pods of other clusters",
                 PeerClass::AnyForCilium => "(with Cilium) other peers",
                 PeerClass::Ipv4 => "IPv4",
             }),
@@ -323,10 +336,14 @@ impl Display for PolicyDoubt {
                 write!(f, "with its ConfigMap, Cilium enforces no {}, but another plugin may", kind.name())
             }
             PolicyDoubt::CiliumDiffers(what) => write!(f, "in a ClusterNetworkPolicy, Cilium can {what}"),
-            PolicyDoubt::Refused(setting, what) => {
-                write!(f, "without {setting}, Cilium refuses a policy with {what}, and keeps any earlier version")
-            }
+            PolicyDoubt::Refused(refusal) => write!(f, "{refusal}, and keeps any earlier version"),
             PolicyDoubt::HiddenLabel(key) => write!(f, "Cilium may leave the label {key} out of a pod's identity"),
         }
+    }
+}
+
+impl Display for PolicyRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "without {}, Cilium refuses a policy with {}", self.setting, self.feature)
     }
 }

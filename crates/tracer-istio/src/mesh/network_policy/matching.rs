@@ -1,6 +1,6 @@
 //! Compares the subject and the rules of one policy with a connection.
 
-use super::{NAMESPACE_NAME_LABEL, PlacedRule, PolicyDoubt, WireConnection, WireEnd};
+use super::{NAMESPACE_NAME_LABEL, PlacedRule, PolicyDoubt, PolicyRefusal, WireConnection, WireEnd};
 use crate::assumed::{is_assumed, is_stand_in};
 use crate::mesh::facts::{
     Kind, LabelOwner, LabelSelector, Labels, NamedPort, NetworkPeer, NetworkPolicy, NetworkPort, NetworkRule,
@@ -78,15 +78,30 @@ pub(super) fn match_subject(index: &Index, policy: &NetworkPolicy, pod: &Pod) ->
         // A second plugin may enforce the kinds of Kubernetes.
         (true, false) => RuleMatch::Maybe(PolicyDoubt::IgnoredKind(terms.kind)),
         (false, false) if cilium.is_none() => RuleMatch::Yes,
-        _ if terms.names_nodes && cilium.is_some_and(|own| !own.selects_nodes) => {
-            RuleMatch::Maybe(PolicyDoubt::Refused("enable-node-selector-labels", "a rule on the labels of nodes"))
-        }
-        _ if terms.needs_proxy && cilium.is_some_and(|own| !own.has_proxy) => {
-            RuleMatch::Maybe(PolicyDoubt::Refused("enable-l7-proxy", "a rule on HTTP or DNS"))
-        }
-        (false, _) => doubt_hidden_labels(index, &policy.pods),
+        (false, _) => find_refusal(index, policy).map_or_else(
+            || doubt_hidden_labels(index, &policy.pods),
+            |refusal| RuleMatch::Maybe(PolicyDoubt::Refused(refusal)),
+        ),
     };
     terms.subject.iter().fold(enforced, |all, one| all.and(|| match_identity(index, one, pod)))
+}
+
+/// Returns the setting for lack of which Cilium refuses a policy of a kind that it enforces.
+pub(super) fn find_refusal(index: &Index, NetworkPolicy { terms, .. }: &NetworkPolicy) -> Option<PolicyRefusal> {
+    let cilium = index.cilium().filter(|own| !own.ignored_kinds.contains(&terms.kind))?;
+    let (setting, feature) = if terms.names_nodes && !cilium.selects_nodes {
+        ("enable-node-selector-labels", "a rule on the labels of nodes")
+    } else if terms.needs_proxy && !cilium.has_proxy {
+        ("enable-l7-proxy", "a rule on HTTP or DNS")
+    } else {
+        return None;
+    };
+    Some(PolicyRefusal { setting, feature })
+}
+
+/// Returns whether Cilium refuses a policy for lack of a setting.
+pub(crate) fn is_refused(index: &Index, policy: &NetworkPolicy) -> bool {
+    find_refusal(index, policy).is_some()
 }
 
 /// Returns whether a selector selects a pod that lacks the labels which Cilium may hide.
@@ -262,6 +277,10 @@ impl<'v> SideView<'v> {
                     _ => RuleMatch::Maybe(PolicyDoubt::CiliumDiffers("match more pods than a rule names")),
                 })
             }
+            (PeerClass::OtherCluster, ..) if self.index.cilium().is_some_and(|own| own.is_alone) => RuleMatch::No,
+            (PeerClass::OtherCluster, ..) => self
+                .match_class(PeerClass::World, end)
+                .and(|| RuleMatch::Maybe(PolicyDoubt::Unsimulated("the pods of other clusters".into()))),
             (PeerClass::Ipv4, ..) => end.ip().or(self.subject().ip()).map_or(UNKNOWN_PEER, |ip| ip.is_ipv4().into()),
             (_, WireEnd::Unknown { namespace: None, .. }, _) => UNKNOWN_PEER,
             (_, WireEnd::Pod(..) | WireEnd::Unknown { .. }, None) => (class == PeerClass::Pod).into(),

@@ -39,6 +39,7 @@ pub(super) fn lower_spec(spec: &SpecValue<'_>, policy: &mut NetworkPolicy) {
         for peer in peers.items() {
             let [_, _, nodes, _, names] = peer.fields(PEER_FIELDS);
             policy.terms.names_nodes |= nodes.is_set();
+            policy.terms.needs_proxy |= names.is_set();
             patterns.extend(names.items().map(|name| to_dns_pattern(name.text())));
         }
         for mut lowered in admit_lookups(patterns).into_iter().chain([lower_rule(&rule, "to")]) {

@@ -117,7 +117,7 @@ fn find_entity(name: &str) -> Option<PeerCondition> {
         "world-ipv4" => All(vec![WORLD, Is(PeerClass::Ipv4)]),
         "world-ipv6" => All(vec![WORLD, Is(PeerClass::Ipv4).negate()]),
         "cluster" => cluster(),
-        "cluster-mesh" => Any(vec![cluster(), in_other_cluster()]),
+        "cluster-mesh" => Any(vec![cluster(), Is(PeerClass::OtherCluster)]),
         "host" => Is(PeerClass::OwnNode),
         "remote-node" => Is(PeerClass::OtherNode),
         "kube-apiserver" => Is(PeerClass::ApiServer),
@@ -125,10 +125,6 @@ fn find_entity(name: &str) -> Option<PeerCondition> {
         "health" | "init" | "none" | "unmanaged" => PeerCondition::NEVER,
         _ => return None,
     })
-}
-
-fn in_other_cluster() -> PeerCondition {
-    PeerCondition::All(vec![WORLD, PeerCondition::Unknown("the pods of other clusters".into(), 0)])
 }
 
 fn add_rules(
@@ -183,7 +179,9 @@ fn lower_peers(lists: &[SpecValue<'_>; 8], action: RuleAction, home: &str) -> Ve
         let is_reserved = labels.iter().any(|label| label.key.starts_with("reserved:"));
         let conditions: Vec<_> = labels.into_iter().map(lower_label).collect();
         let names = |owner| conditions.iter().any(|own| matches!(own, PeerCondition::Label(of, _) if *of == owner));
-        peers.extend(names(LabelOwner::Cluster).then(|| NetworkPeer::Matching(in_other_cluster())));
+        peers.extend(
+            names(LabelOwner::Cluster).then_some(NetworkPeer::Matching(PeerCondition::Is(PeerClass::OtherCluster))),
+        );
         let home = Some(home).filter(|home| !home.is_empty() && !names(LabelOwner::Namespace));
         peers.push(if is_reserved {
             NetworkPeer::Matching(PeerCondition::All(conditions))

@@ -233,6 +233,7 @@ fn an_unreadable_policy_is_a_gap_for_its_pods() {
         )
     };
     check(&of_cilium(1, "ingress: 5"), WEB, DB, Admits);
+    check(&(of_cilium(1, "ingress: [{fromNodes: [{}]}]") + &config("")), WEB, DB, Admits);
     // A tape has this form.
     check(&of_cilium(0, "ingress: 5").replace("conditions:", "isFirstVersion: true, conditions:"), WEB, DB, Admits);
     for (policy, field) in [
@@ -327,7 +328,60 @@ fn cilium_reads_a_cluster_policy_in_its_own_way() {
     let names =
         admin("ClusterNetworkPolicy", "a", rank, "action: Accept") + &policy("shop/out", "policyTypes: [Egress]");
     check(&names, WEB, "10.0.1.4:53", Denies("shop/out"));
-    check(&(names + &enabled("")), WEB, "10.0.1.4:53", Open("more pods"));
+    check(&(names.clone() + &enabled("")), WEB, "10.0.1.4:53", Open("more pods"));
+    check(&(names + &enabled("enable-l7-proxy: 'false'")), WEB, WORLD, Open("without enable-l7-proxy"));
+}
+
+#[test]
+fn a_cluster_policy_that_cilium_refuses_from_the_start_has_no_effect() {
+    let enabled = |more| config(&format!("enable-k8s-cluster-network-policy: 'true', {more}"));
+    let with_nodes = |generation: u8, action: &str| {
+        let rank = "tier: Admin, priority: 1, egress: [{action: Accept, to: [{nodes: {}}]}]";
+        admin("ClusterNetworkPolicy", &format!("a, generation: {generation}"), rank, &format!("action: {action}"))
+    };
+    let (closed, open) = (policy("shop/closed", DENY_INGRESS), policy("shop/open", "ingress: [{}]"));
+    for (objects, expected) in [
+        (enabled("") + &with_nodes(1, "Deny"), Admits),
+        (enabled("") + &with_nodes(2, "Deny"), Open("keeps any earlier version")),
+        (enabled("enable-node-selector-labels: 'true'") + &with_nodes(1, "Deny"), Denies("ClusterNetworkPolicy a")),
+        (config("") + &with_nodes(1, "Deny"), Open("another plugin may")),
+        (with_nodes(1, "Deny"), Denies("ClusterNetworkPolicy a")),
+        (enabled("") + &with_nodes(1, "Accept") + &closed, Denies("ClusterNetworkPolicy a has no effect: without")),
+        (enabled("") + &with_nodes(2, "Accept"), Open("keeps any earlier version")),
+        (
+            enabled("") + &with_nodes(2, "Accept").replace("Admin", "Baseline") + &open,
+            Open("keeps any earlier version"),
+        ),
+        (enabled("") + &cilium("egress: [{toNodes: [{}]}]"), Open("keeps any earlier version")),
+        (config("") + &with_nodes(1, "Accept") + &closed, Open("plugin may (see ClusterNetworkPolicy a)")),
+    ] {
+        check(&objects, WEB, DB, expected);
+    }
+    let from_node = enabled("") + &cilium("ingressDeny: [{fromEntities: [host]}]");
+    check(&from_node, "192.168.0.1", DB, Denies("ingressDeny[0]"));
+    check(&(from_node.clone() + &with_nodes(2, "Accept")), "192.168.0.1", DB, Open("keeps any earlier version"));
+    let spec = "spec: {endpointSelector: {}, egress: [{toNodes: [{}]}]}";
+    let refused = object("cilium.io/v2", "CiliumNetworkPolicy", "shop/d", spec);
+    check(&(from_node + &refused), "192.168.0.1", DB, Denies("ingressDeny[0]"));
+}
+
+#[test]
+fn an_outside_address_is_no_pod_of_another_cluster_without_a_cluster_mesh() {
+    let api_server = object(
+        "discovery.k8s.io/v1",
+        "EndpointSlice",
+        "default/kubernetes, labels: {kubernetes.io/service-name: kubernetes}",
+        "addressType: IPv4, endpoints: [{addresses: [192.168.0.9]}], ports: [{port: 6443}]",
+    );
+    let rule = cilium("egress: [{toEntities: [cluster-mesh]}]") + &api_server;
+    for (data, expected) in [
+        ("cluster-id: '0'", Denies("shop/c")),
+        ("cluster-id: '2'", Open("pods of other clusters")),
+        ("", Open("pods of other clusters")),
+    ] {
+        check(&(config(data) + &rule), WEB, WORLD, expected);
+        check(&(config(data) + &rule), WEB, DB, Admits);
+    }
 }
 
 #[test]
