@@ -196,7 +196,9 @@ impl TrackedCall {
         }
         let simulated = match effect {
             Effect::Unknown => {
-                doubts.push(EffectDoubt::OpenOutcome);
+                // If a network policy leaves open whether a rejected call starts to work, no choice of a proxy does.
+                let policy = after.caveats.iter().find(|caveat| !is_delivered(before) && is_about_peers(caveat));
+                doubts.push(policy.cloned().map_or(EffectDoubt::OpenOutcome, EffectDoubt::Caveat));
                 Effect::None
             }
             Effect::None if diversion.is_some() => Effect::Reroutes,

@@ -375,7 +375,8 @@ fn the_generation_of_a_manifest_says_nothing_about_earlier_versions() {
     impact(&denying, &edited, "").assert(1, &["keeps any earlier version"]);
     impact(&denying, &edited.replace("app: web", "app: other"), "").assert(1, &["is not simulated"]);
     let refused = facts + &cluster_policy("generation: 1", "Deny", TO_NODES);
-    impact(&refused, &cluster_policy("", "Deny", TO_NODES), "").assert(0, &["unchanged"]);
+    impact(&refused, &cluster_policy("", "Deny", TO_NODES), "")
+        .assert(0, &["mesh-routed service-vip -> mesh-routed service-vip"]);
     let setting = cilium(&format!("{CLUSTER_POLICIES}, enable-node-selector-labels: 'true'"));
     impact(&refused, &setting, "").assert(1, &["breaks"]);
 }
