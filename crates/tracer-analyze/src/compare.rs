@@ -34,7 +34,7 @@ use tracer_api::{
     AnalyzeAnswer, Coverage, DerivedCallImpact, Finding, Gap, ObjectImpact, RenderImpact, Severity, VERSION,
 };
 use tracer_istio::gap::GapKind;
-use tracer_istio::impact::{AccessLoss, Effect, ServerComparison, find_access_losses, hide_policies};
+use tracer_istio::impact::{AccessLoss, Effect, PolicyVersions, ServerComparison, find_access_losses, hide_policies};
 use tracer_istio::mesh::facts::PolicyDirection;
 use tracer_istio::mesh::index::Index;
 
@@ -99,6 +99,8 @@ pub(crate) fn judge(
     coverage.extend(unverified);
     coverage.extend(changes::find_node_policies(changes, [&base.index, &new.index]));
     coverage.extend(changes::find_border_changes(changes, [&base.index, &new.index]));
+    let refused = PolicyVersions::new(&base.index).describe_refused_edits(&new.index);
+    coverage.extend(refused.into_iter().map(|says| Gap::new(GapKind::Change, says)));
     coverage.extend(describe_unknown(&calls, &findings));
     coverage.extend(describe_other_losses(&losses, &ports));
     for note in analysis.coverage.notes() {

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use tracer_api::{Gap, ManifestPlace, Severity};
 use tracer_istio::assumed::API_SERVER_ADDRESS;
 use tracer_istio::gap::GapKind;
+use tracer_istio::impact::PolicyVersions;
 use tracer_istio::mesh::facts::{
     AuthorityRef, BackendTlsPolicy, ControlPlane, Delta, Fact, INJECTOR_NAME, InjectionWebhook, Kind, Labels,
     MeshConfig, MeshConfigMap, Namespace, Node, ObjectKey, Pod, ServiceKind, Workload, name_for_revision,
@@ -100,6 +101,7 @@ pub(crate) fn deploy(
     }
     deltas.retain(|delta| reads_secrets || !matches!(delta.fact(), Some(Fact::Secret(_))));
     let index = &mut facts;
+    let versions = PolicyVersions::new(index);
     delete_objects(index, deleted);
     remove_replaced(index, &replaced, &deltas);
     for delta in deltas {
@@ -107,6 +109,9 @@ pub(crate) fn deploy(
         index.apply(NOW, &delta);
     }
     if has_mesh {
+        for says in versions.describe_refused_edits(index) {
+            report.add_gap_if(true, Gap::new(GapKind::Change, says));
+        }
         resolve_authorities(index, objects);
     }
     for deployment in workloads.iter().filter_map(GatewayDeployment::read) {

@@ -25,6 +25,7 @@ mod network_policies;
 mod other_policies;
 mod peers;
 mod reach;
+mod refused_edits;
 mod repair;
 mod routes;
 mod strict;
@@ -42,6 +43,7 @@ pub use migration::{LossKind, Migration, MigrationLoss, label_for_ambient, revie
 pub use network_policies::{PolicyPlan, find_policy_plan};
 pub use other_policies::OtherPolicies;
 pub use reach::{Diversion, Listener};
+pub use refused_edits::PolicyVersions;
 pub use repair::{CallRepair, RepairMeans, RepairPlan};
 pub use routes::{GatewayState, RouteChange, TrackedRoutes};
 pub use strict::{StrictPlan, find_strict_plan};

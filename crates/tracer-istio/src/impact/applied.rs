@@ -85,11 +85,7 @@ pub(super) fn merge_with_current(index: &Index, fact: &Fact) -> Result<Option<Fa
         Fact::HTTPRoute(route) | Fact::GRPCRoute(route) | Fact::TCPRoute(route) | Fact::TLSRoute(route) => {
             route.created = created;
         }
-        crate::plugin_policy!(Fact(policy)) => {
-            if let Some(crate::plugin_policy!(Fact(current))) = current_fact(index, fact) {
-                keep_first_version(policy, &current);
-            }
-        }
+        crate::plugin_policy!(Fact(policy)) => keep_first_version(policy, current_fact(index, fact).as_ref()),
         Fact::EndpointSlice(_)
         | Fact::MeshConfig(_)
         | Fact::WorkloadEntry(_)
@@ -126,9 +122,10 @@ fn keep_listener_status(listeners: &mut [GatewayListener], current: &[GatewayLis
 }
 
 /// The API server ignores the `generation` of a manifest, and raises it only if a spec changes.
-fn keep_first_version(policy: &mut PluginPolicy, current: &PluginPolicy) {
-    let is_same = policy.parts.iter().map(|own| own.terms.digest).eq(current.parts.iter().map(|own| own.terms.digest));
-    let is_first = is_same && current.parts.iter().any(|own| own.terms.is_first_version);
+fn keep_first_version(policy: &mut PluginPolicy, current: Option<&Fact>) {
+    let current = if let Some(crate::plugin_policy!(Fact(current))) = current { &current.parts[..] } else { &[] };
+    let is_same = policy.parts.iter().map(|own| own.terms.digest).eq(current.iter().map(|own| own.terms.digest));
+    let is_first = is_same && current.iter().any(|own| own.terms.is_first_version);
     policy.parts.iter_mut().for_each(|own| own.terms.is_first_version = is_first);
 }
 

@@ -7,11 +7,11 @@
 
 use super::ChangedFacts;
 use super::applied::{change_enrolment, merge_with_current, namespace_labels};
+use super::refused_edits::is_refused_object;
 use crate::mesh::endpoint_controller::write_slices_among;
 use crate::mesh::enrolment::requests_ambient;
 use crate::mesh::facts::{Delta, Fact, Kind, Labels, ObjectKey, Pod, Service, UnreadObject};
 use crate::mesh::index::Index;
-use crate::mesh::network_policy::is_refused;
 use crate::net::{Ktime, Name};
 use rustc_hash::FxHashMap as HashMap;
 use std::collections::BTreeSet;
@@ -96,11 +96,11 @@ impl ChangedFacts<'_> {
             }
             // Certificates are not read, so the backend may not fit the new policy.
             let is_unsimulated = is_unsimulated || kind == Kind::BackendTLSPolicy && self.has_changed(kind, &key);
-            // Cilium keeps the current version, which may select other pods.
-            let is_unsimulated = is_unsimulated
-                || action == ObjectAction::Configured
-                    && delta.fact().is_some_and(|new| is_refused_fact(&self.trial, new));
             self.objects.push(ChangedObject { kind, key, action, is_unsimulated });
+        }
+        // Cilium's settings may follow the policy in the change.
+        for object in self.objects.iter_mut().filter(|own| own.action == ObjectAction::Configured) {
+            object.is_unsimulated |= is_refused_object(&self.trial, object.kind, &object.key);
         }
         self.rewrite_slices(stale_services);
         Ok(())
@@ -322,15 +322,12 @@ fn is_unsimulated_fact(fact: &Fact) -> bool {
     }
 }
 
-fn is_refused_fact(index: &Index, fact: &Fact) -> bool {
-    matches!(fact, crate::plugin_policy!(Fact(policy)) if policy.parts.iter().any(|part| is_refused(index, part)))
-}
-
 impl Index {
     /// Returns a manifest's object with the age and the status of the existing one, which `kubectl apply` keeps.
     pub fn keep_status(&self, manifest: Delta) -> Delta {
         let manifest = self.use_stored_name(&manifest).unwrap_or(manifest);
-        let Some(fact) = manifest.fact().filter(|fact| self.has_object(fact.kind(), &fact.key())) else {
+        let has_status = |fact: &&Fact| fact.kind().is_of_plugin() || self.has_object(fact.kind(), &fact.key());
+        let Some(fact) = manifest.fact().filter(has_status) else {
             return manifest;
         };
         let merged = match fact {

@@ -10,7 +10,9 @@ mod lifelines;
 mod matching;
 mod probes;
 
-pub(crate) use decide::{find_enforcement, follows_network_policies, is_baseline_of_cilium, sort_by_rank};
+pub(crate) use decide::{
+    admits_by_network_policy, find_enforcement, follows_network_policies, is_baseline_of_cilium, sort_by_rank,
+};
 pub use inspection::WireInspection;
 pub(crate) use inspection::describe_dns_filter;
 pub use lifelines::{

@@ -380,3 +380,59 @@ fn the_generation_of_a_manifest_says_nothing_about_earlier_versions() {
     let setting = cilium(&format!("{CLUSTER_POLICIES}, enable-node-selector-labels: 'true'"));
     impact(&refused, &setting, "").assert(1, &["breaks"]);
 }
+
+#[test]
+fn a_refused_edit_is_a_gap_in_every_guard() {
+    let (denying, moved) = (cluster_policy("generation: 1", "Deny", ""), |egress| {
+        cluster_policy("generation: 1", "Deny", egress).replace("app: web", "app: other")
+    });
+    let (plain, selecting) =
+        (cilium(CLUSTER_POLICIES), cilium(&format!("{CLUSTER_POLICIES}, enable-node-selector-labels: 'true'")));
+    for (settings, status, says) in [(&plain, 1, &["is not simulated"][..]), (&selecting, 0, &[])] {
+        let facts = shop() + &plain + &denying;
+        for change in [moved(TO_NODES) + settings, settings.clone() + &moved(TO_NODES)] {
+            impact(&facts, &change, "").assert(status, says);
+        }
+        let old = chart("http://web:80") + settings + &denying;
+        let new = chart("http://web:80") + settings + &moved(TO_NODES);
+        let files = [("facts.yaml", facts.as_bytes()), ("old.yaml", old.as_bytes()), ("new.yaml", new.as_bytes())];
+        for command in ["analyze --facts facts.yaml -f new.yaml", "impact --base old.yaml -f new.yaml"] {
+            run_command(&files, command).assert(status, says);
+        }
+    }
+}
+
+#[test]
+fn a_refused_policy_of_a_render_is_no_certain_break() {
+    let closed = object("networking.k8s.io/v1", "NetworkPolicy", "closed", "{podSelector: {matchLabels: {app: web}}}");
+    let accepting = |egress| cluster_policy("generation: 1", "Accept", egress) + &closed;
+    for (old, new) in
+        [(String::new(), policy("web", "egress: [{toNodes: [{}]}]")), (accepting(""), accepting(TO_NODES))]
+    {
+        let [old, new] = [old, new].map(|objects| chart("http://web:80") + &cilium(CLUSTER_POLICIES) + &objects);
+        let files = [("old.yaml", old.as_bytes()), ("new.yaml", new.as_bytes())];
+        let answer = run_command(&files, "impact --base old.yaml -f new.yaml");
+        answer.assert(1, &["Cilium refuses"]);
+        assert!(!answer.out.lines().any(|line| line.trim_start().starts_with("breaks")), "{}", answer.out);
+    }
+}
+
+#[test]
+fn unknown_rules_hide_no_cut_by_a_network_policy() {
+    let admitting = |apps: &str| {
+        let from = format!("[{{podSelector: {{matchExpressions: [{{key: app, operator: In, values: [{apps}]}}]}}}}]");
+        let spec = format!("{{podSelector: {{matchLabels: {{app: web}}}}, ingress: [{{from: {from}}}]}}");
+        object("networking.k8s.io/v1", "NetworkPolicy", "in", &spec)
+    };
+    for unknown in [policy("web", "egress: [{toNodes: [{}]}]"), policy("web", "ingress: 5")] {
+        for (old, new, effect) in [
+            (admitting("cart"), admitting("other"), "unknown"),
+            (String::new(), admitting("other"), "unknown"),
+            (admitting("cart"), admitting("cart, other"), "none"),
+            (admitting("other"), admitting("cart"), "none"),
+        ] {
+            let answer = impact(&(shop() + &cilium("") + &unknown + &old), &new, "");
+            assert!(answer.out.starts_with(effect), "{old}{new}{}", answer.out);
+        }
+    }
+}

@@ -4,7 +4,7 @@ use super::cover::covers_connections;
 use super::{Narrowing, ScopePair, conclude, list_different};
 use crate::mesh::facts::{Kind, NetworkPolicy, NetworkRule, PolicyDirection, PolicyTerms, PolicyTier, RuleAction};
 use crate::mesh::index::Index;
-use crate::mesh::network_policy::find_enforcement;
+use crate::mesh::network_policy::{find_enforcement, is_refused};
 use rustc_hash::FxHashMap as HashMap;
 
 pub(super) fn compare_network(scopes: ScopePair<'_>, direction: PolicyDirection) -> Option<Narrowing> {
@@ -14,9 +14,10 @@ pub(super) fn compare_network(scopes: ScopePair<'_>, direction: PolicyDirection)
             scopes.map(|scope| find_enforcement(scope.index, policy));
         old_tier.is_some() && old_tier != tier || was_ignored && !is_ignored || was_refused != is_refused
     };
-    if let loss @ Some(_) =
-        conclude(false, new.iter().filter(is_stricter).map(|own| (own.terms.kind, own.key.clone())).collect())
-    {
+    // The rules of a refused version say nothing about what Cilium enforced until now.
+    let replaced = old.iter().filter(|policy| is_refused(scopes[0].index, policy) && !new.contains(policy));
+    let unsure = new.iter().filter(is_stricter).chain(replaced);
+    if let loss @ Some(_) = conclude(false, unsure.map(|own| (own.terms.kind, own.key.clone())).collect()) {
         return loss;
     }
     // Only a rule shows that a pod makes calls which the manifests lack, but a Service invites calls.
@@ -49,7 +50,7 @@ pub(super) fn decide_alone(index: &Index, policies: &[&NetworkPolicy]) -> bool {
         !is_partial
             && terms.tier == PolicyTier::Default
             && terms.subject.is_empty()
-            && !find_enforcement(index, policy).1
+            && matches!(find_enforcement(index, policy), (_, false, false))
     })
 }
 

@@ -73,6 +73,18 @@ pub(crate) fn sort_by_rank(index: &Index, policies: &mut [&NetworkPolicy]) {
     });
 }
 
+/// Returns whether a NetworkPolicy surely admits the connection in this direction, or `None` if none selects the pod.
+pub(crate) fn admits_by_network_policy(
+    index: &Index,
+    connection: &WireConnection,
+    direction: PolicyDirection,
+) -> Option<bool> {
+    let policies = index.selecting_policies(connection.subject_and_peer(direction).0.pod()?, direction);
+    let view = SideView::new(index, connection, direction, None, &policies);
+    let plain = policies.iter().filter(|policy| policy.terms.kind == Kind::NetworkPolicy);
+    plain.map(|policy| PlacedRule::list(policy, direction).any(|own| view.match_rule(own) == RuleMatch::Yes)).max()
+}
+
 pub(super) fn check_side<'a>(
     index: &'a Index,
     connection: &WireConnection,
