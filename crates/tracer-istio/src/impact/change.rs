@@ -7,7 +7,7 @@
 
 use super::ChangedFacts;
 use super::applied::{change_enrolment, merge_with_current, namespace_labels};
-use super::refused_edits::is_refused_object;
+use super::refused_edits::may_refuse_object;
 use crate::mesh::endpoint_controller::write_slices_among;
 use crate::mesh::enrolment::requests_ambient;
 use crate::mesh::facts::{Delta, Fact, Kind, Labels, ObjectKey, Pod, Service, UnreadObject};
@@ -100,7 +100,7 @@ impl ChangedFacts<'_> {
         }
         // Cilium's settings may follow the policy in the change.
         for object in self.objects.iter_mut().filter(|own| own.action == ObjectAction::Configured) {
-            object.is_unsimulated |= is_refused_object(&self.trial, object.kind, &object.key);
+            object.is_unsimulated |= may_refuse_object(&self.trial, object.kind, &object.key);
         }
         self.rewrite_slices(stale_services);
         Ok(())

@@ -5,7 +5,7 @@ use super::applied::is_managed;
 use super::hash;
 use crate::mesh::facts::{Labels, Pod, PolicyDirection};
 use crate::mesh::index::Index;
-use crate::mesh::network_policy::{WireConnection, WireEnd, admits_by_network_policy, find_enforcement};
+use crate::mesh::network_policy::{WireConnection, WireEnd, find_enforcement};
 use crate::net::Ktime;
 use crate::walk::find_wire_connections;
 use crate::walk::outcome::{Call, Caveat};
@@ -40,12 +40,9 @@ pub(super) fn hash_all(index: &Index, call: &Call, as_of: Ktime) -> Vec<u64> {
     for own in find_wire_connections(index, call, as_of) {
         let ends = hash(&(hash_end(&own.from), hash_end(&own.to), own.port, hash_policies(&own), check_views(&own)));
         hashes.push(ends);
-        // Unknown rules keep a decision open whatever the NetworkPolicies say. So each step from admitting to silent to
-        // isolating adds a hash, and a step back adds none.
-        for side in own.clone().check(index).sides.iter().filter(|side| side.may_deny()) {
-            let steps =
-                admits_by_network_policy(index, &own, side.direction).map_or(1, |admits| if admits { 0 } else { 2 });
-            hashes.extend((0..steps).map(|step: u8| hash(&(ends, side.direction, step))));
+        // Unknown rules keep a decision open whatever the NetworkPolicies say. So a higher risk adds a hash.
+        for side in own.check(index).sides.iter().filter(|side| side.may_deny()) {
+            hashes.extend((0..side.risk).map(|step| hash(&(ends, side.direction, step))));
         }
     }
     hashes.sort_unstable();

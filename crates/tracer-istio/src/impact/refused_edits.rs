@@ -1,7 +1,7 @@
 //! Finds the edits of network policies that Cilium refuses. It then keeps the earlier version, which may select other pods.
 
 use super::hash;
-use crate::mesh::facts::{Fact, Kind, ObjectKey};
+use crate::mesh::facts::{Fact, Kind, NetworkPolicy, ObjectKey};
 use crate::mesh::index::Index;
 use crate::mesh::network_policy::is_refused;
 use rustc_hash::FxHashMap as HashMap;
@@ -20,9 +20,9 @@ impl PolicyVersions {
         Self(digests)
     }
 
-    /// Returns a text for each of these policies that has another version in `after`, which Cilium refuses.
+    /// Returns a text for each of these policies that has another version in `after`, which Cilium may refuse.
     pub fn describe_refused_edits(&self, after: &Index) -> Vec<String> {
-        let refused = after.all_network_policies().filter(|part| is_refused(after, part));
+        let refused = after.all_network_policies().filter(|part| may_refuse(after, part));
         let refused: BTreeSet<_> = refused.map(|part| (part.terms.kind, part.key.clone())).collect();
         if refused.is_empty() {
             return Vec::new();
@@ -31,7 +31,7 @@ impl PolicyVersions {
         let edited = refused.iter().filter(|id| self.0.get(id).is_some_and(|old| Some(old) != new.0.get(id)));
         let describe = |(kind, key): &(Kind, ObjectKey)| {
             format!(
-                "the effect of {} {key} is not simulated: Cilium refuses the edit for lack of a setting",
+                "the effect of {} {key} is not simulated: Cilium may refuse the edit and keep the old version",
                 kind.name()
             )
         };
@@ -39,11 +39,16 @@ impl PolicyVersions {
     }
 }
 
-/// Returns whether Cilium refuses the current version of an object.
-pub(super) fn is_refused_object(index: &Index, kind: Kind, key: &ObjectKey) -> bool {
+/// Returns whether Cilium lacks a setting for a policy, or may find it invalid.
+fn may_refuse(index: &Index, policy: &NetworkPolicy) -> bool {
+    is_refused(index, policy) || policy.is_partial && policy.terms.is_of_cilium()
+}
+
+/// Returns whether Cilium may refuse the current version of an object.
+pub(super) fn may_refuse_object(index: &Index, kind: Kind, key: &ObjectKey) -> bool {
     kind.is_of_plugin()
         && matches!(
             index.undo_delta(kind, key).fact(),
-            Some(crate::plugin_policy!(Fact(policy))) if policy.parts.iter().any(|part| is_refused(index, part))
+            Some(crate::plugin_policy!(Fact(policy))) if policy.parts.iter().any(|part| may_refuse(index, part))
         )
 }

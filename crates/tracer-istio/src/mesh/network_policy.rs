@@ -10,9 +10,7 @@ mod lifelines;
 mod matching;
 mod probes;
 
-pub(crate) use decide::{
-    admits_by_network_policy, find_enforcement, follows_network_policies, is_baseline_of_cilium, sort_by_rank,
-};
+pub(crate) use decide::{find_enforcement, follows_network_policies, is_baseline_of_cilium, sort_by_rank};
 pub use inspection::WireInspection;
 pub(crate) use inspection::describe_dns_filter;
 pub use lifelines::{
@@ -85,6 +83,9 @@ pub struct SideCheck<'a> {
     doubted: Option<&'a NetworkPolicy>,
     /// A policy that would select the pod, if Cilium had not refused its first version.
     refused: Option<&'a NetworkPolicy>,
+    /// How far the call is from admission if no uncertain rule applies: 0 if it is admitted, 1 if that is still open, and
+    /// 2 if it is denied. It tells two doubtful decisions apart.
+    pub(crate) risk: u8,
 }
 
 /// A rule with its place.

@@ -318,6 +318,8 @@ fn a_new_render_is_compared_in_the_parts_that_no_call_touches() {
         (refusable(""), refusable("enable-node-selector-labels: 'true'"), 1),
         (refusable(""), refusable("").replace(TO_NODES, ""), 1),
         (refusable(""), refusable("enable-l7-proxy: 'true'"), 0),
+        (refusable(""), cilium(CLUSTER_POLICIES), 0),
+        (policy("web", "ingress: []"), policy("web", "ingress: 5").replace("app: web", "app: other"), 1),
         (names("{matchName: a.example}"), names("{matchName: b.example}"), 1),
         (names("{matchName: a.example}"), names("{matchName: b.example}, {matchName: a.example}"), 0),
         (above_baseline("cart, audit"), above_baseline("cart"), 1),
@@ -435,4 +437,12 @@ fn unknown_rules_hide_no_cut_by_a_network_policy() {
             assert!(answer.out.starts_with(effect), "{old}{new}{}", answer.out);
         }
     }
+    // The call never reaches the NetworkPolicy.
+    let rules = "[{action: Deny, source: {serviceAccounts: {selector: has(a)}}}, {action: Allow}]";
+    let first = calico("NetworkPolicy", "first", &format!("order: 10, selector: app == 'web', ingress: {rules}"));
+    impact(&(shop() + &first + &admitting("cart")), &admitting("other"), "").assert(0, &["undetermined"]);
+    // The range may hold the client's address, which is unknown.
+    let by_range = admitting("other").replace("from: [", "from: [{ipBlock: {cidr: 0.0.0.0/0}}, ");
+    let may_admit = first.replace(", {action: Allow}", "").replace("Deny", "Allow");
+    impact(&(shop() + &may_admit + &by_range), &admitting("other"), "").assert(1, &["unknown"]);
 }

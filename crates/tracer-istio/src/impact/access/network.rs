@@ -15,7 +15,8 @@ pub(super) fn compare_network(scopes: ScopePair<'_>, direction: PolicyDirection)
         old_tier.is_some() && old_tier != tier || was_ignored && !is_ignored || was_refused != is_refused
     };
     // The rules of a refused version say nothing about what Cilium enforced until now.
-    let replaced = old.iter().filter(|policy| is_refused(scopes[0].index, policy) && !new.contains(policy));
+    let replaced =
+        old.iter().filter(|policy| is_refused(scopes[0].index, policy) && !new.is_empty() && !new.contains(policy));
     let unsure = new.iter().filter(is_stricter).chain(replaced);
     if let loss @ Some(_) = conclude(false, unsure.map(|own| (own.terms.kind, own.key.clone())).collect()) {
         return loss;

@@ -21,6 +21,10 @@ struct PolicyEnds<'a> {
     doubted: Option<&'a NetworkPolicy>,
     /// Whether it may leave the current tier by a rule.
     may_pass: bool,
+    /// Whether it has reached a rule that surely admits it.
+    is_admitted: bool,
+    /// Whether it has reached a rule of a NetworkPolicy that may admit it.
+    may_be_admitted: bool,
 }
 
 /// Returns the order of a tier, and whether it passes on what its rules leave open. The numbers are Calico's.
@@ -73,18 +77,6 @@ pub(crate) fn sort_by_rank(index: &Index, policies: &mut [&NetworkPolicy]) {
     });
 }
 
-/// Returns whether a NetworkPolicy surely admits the connection in this direction, or `None` if none selects the pod.
-pub(crate) fn admits_by_network_policy(
-    index: &Index,
-    connection: &WireConnection,
-    direction: PolicyDirection,
-) -> Option<bool> {
-    let policies = index.selecting_policies(connection.subject_and_peer(direction).0.pod()?, direction);
-    let view = SideView::new(index, connection, direction, None, &policies);
-    let plain = policies.iter().filter(|policy| policy.terms.kind == Kind::NetworkPolicy);
-    plain.map(|policy| PlacedRule::list(policy, direction).any(|own| view.match_rule(own) == RuleMatch::Yes)).max()
-}
-
 pub(super) fn check_side<'a>(
     index: &'a Index,
     connection: &WireConnection,
@@ -101,6 +93,7 @@ pub(super) fn check_side<'a>(
         inspection: None,
         doubted: None,
         refused,
+        risk: 0,
     };
     if side.policies.is_empty() {
         return Some(side);
@@ -128,6 +121,9 @@ pub(super) fn check_side<'a>(
         && tiers().filter(|tier| is_late(tier)).all(|tier| !ends.deny_by_default(&view, pod, tier))
     {
         ends.admission.get_or_insert(SideDecision::NotIsolated);
+        side.risk = side.policies.iter().any(|policy| policy.is_partial || is_refused(index, policy)).into();
+    } else if !ends.is_admitted {
+        side.risk = if ends.may_be_admitted { 1 } else { 2 };
     }
     ends.doubt_last_pass(&view, &side.policies);
     if view.is_cilium
@@ -246,7 +242,11 @@ impl<'a> PolicyEnds<'a> {
                 RuleAction::Deny => self.denial = Some((&policy.terms.tier, Some(found))),
                 RuleAction::Pass => self.may_pass = true,
             }
-            let RuleMatch::Maybe(doubt) = matched.and(|| match_subject(view.index, policy, pod)) else { return true };
+            let RuleMatch::Maybe(doubt) = matched.and(|| match_subject(view.index, policy, pod)) else {
+                self.is_admitted |= found.rule.terms.action == RuleAction::Allow;
+                return true;
+            };
+            self.may_be_admitted |= policy.terms.kind == Kind::NetworkPolicy;
             self.add_doubt(policy, doubt);
             if is_last {
                 break;
