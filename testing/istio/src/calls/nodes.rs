@@ -1,6 +1,7 @@
 //! Reads the records of each node, and checks that no node reports the pods of another. The lab's nodes share a kernel.
 
 use std::collections::HashMap;
+use std::net::Ipv4Addr;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -26,6 +27,8 @@ pub(super) fn read_all_records(mesh: &IstioMesh<'_>) -> Result<Vec<Value>> {
 pub(super) fn check_reporters(mesh: &IstioMesh<'_>, answers: &HashMap<String, ClientAnswer>) -> Result<String> {
     let pods: Value = serde_json::from_str(&mesh.kubectl.run(&["get", "pods", "-A", "-o", "json"])?)?;
     let pods = pods["items"].as_array().context("kubectl lists no pods")?;
+    let nodes: Value = serde_json::from_str(&mesh.kubectl.run(&["get", "nodes", "-o", "json"])?)?;
+    let nodes = nodes["items"].as_array().context("kubectl lists no nodes")?;
     let records: Vec<Value> = read_all_records(mesh)?.into_iter().filter(|line| line["reporter"].is_string()).collect();
     let mut faults = Vec::new();
     for record in &records {
@@ -42,7 +45,14 @@ pub(super) fn check_reporters(mesh: &IstioMesh<'_>, answers: &HashMap<String, Cl
         let (own, other) = if record["reporter"] == "source" { ("client", "server") } else { ("server", "client") };
         // The node's own processes, such as the kubelet, have a record if they talk to a pod of this node.
         let pod = if record[own]["pod_unknown"] == "node" { other } else { own };
-        if node_of(&record[pod]) != Some(&record["node"]) {
+        // With Cilium, they call the pods of other nodes from an address of this node's pod CIDR, which is traced too.
+        let is_own_process = record[own]["pod_unknown"] == "node"
+            && record[own]["workload"] == record["node"]
+            && nodes.iter().any(|node| {
+                node["metadata"]["name"] == record["node"]
+                    && contains(&node["spec"]["podCIDR"], &record[own]["ip"]) == Some(true)
+            });
+        if !is_own_process && node_of(&record[pod]) != Some(&record["node"]) {
             let shown = ["id", "reporter", "client", "server"].map(|key| record[key].to_string());
             faults.push(format!("not about a pod of its node: {}", shown.join(" ")));
         }
@@ -61,4 +71,11 @@ pub(super) fn check_reporters(mesh: &IstioMesh<'_>, answers: &HashMap<String, Cl
     }
     ensure!(faults.is_empty(), "{} faults:\n{}", faults.len(), faults[..faults.len().min(10)].join("\n"));
     Ok(format!("{} records", records.len()))
+}
+
+/// Returns whether an IPv4 range has an address, or `None` if one of them is something else.
+fn contains(range: &Value, ip: &Value) -> Option<bool> {
+    let (first, length) = range.as_str()?.split_once('/')?;
+    let difference = first.parse::<Ipv4Addr>().ok()?.to_bits() ^ ip.as_str()?.parse::<Ipv4Addr>().ok()?.to_bits();
+    Some(difference.leading_zeros() >= length.parse().ok()?)
 }
