@@ -95,7 +95,7 @@ pub struct CallPrediction {
     /// The caveats by which the call may be rejected, whatever the verdict is, and the findings about it.
     caveats: Vec<Caveat>,
     /// The ends of the call as a network policy sees them. Empty unless the decision of such a policy is unknown.
-    peers: Vec<u64>,
+    peers: Vec<peers::PeerView>,
     /// How the call passes gateways. `None` unless it reaches one whose routes are simulated.
     gateway: Option<Box<GatewayPrediction>>,
     /// Hash of the addresses to which the connection may lead.
@@ -314,7 +314,7 @@ impl CallPrediction {
             verdict: predict_from(index, call, as_of, outcomes),
             reach: Reach::new(index, outcomes, as_of),
             peers: if caveats.iter().any(peers::is_about_peers) {
-                peers::hash_all(index, call, as_of)
+                peers::find_views(index, call, as_of)
             } else {
                 Vec::new()
             },

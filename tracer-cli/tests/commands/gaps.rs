@@ -12,6 +12,7 @@ mod mismatches;
 mod lost_routes;
 mod once;
 mod plugins;
+mod uncertain_policies;
 mod recordings;
 mod unfollowed;
 mod sources;

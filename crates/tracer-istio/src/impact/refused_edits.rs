@@ -3,7 +3,7 @@
 use super::hash;
 use crate::mesh::facts::{Fact, Kind, NetworkPolicy, ObjectKey};
 use crate::mesh::index::Index;
-use crate::mesh::network_policy::is_refused;
+use crate::mesh::network_policy::{find_enforcement, is_refused};
 use rustc_hash::FxHashMap as HashMap;
 use std::collections::BTreeSet;
 
@@ -41,7 +41,7 @@ impl PolicyVersions {
 
 /// Returns whether Cilium lacks a setting for a policy, or may find it invalid.
 fn may_refuse(index: &Index, policy: &NetworkPolicy) -> bool {
-    is_refused(index, policy) || policy.is_partial && policy.terms.is_of_cilium()
+    is_refused(index, policy) || policy.is_partial && policy.terms.is_of_cilium() && !find_enforcement(index, policy).1
 }
 
 /// Returns whether Cilium may refuse the current version of an object.

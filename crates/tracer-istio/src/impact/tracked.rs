@@ -1,6 +1,6 @@
 //! Follows one call through a change: its new connections, and a connection that is open when the change arrives.
 
-use super::peers::is_about_peers;
+use super::peers::{has_new_view, is_about_peers};
 use super::{CallPrediction, ChangedFacts, ChangedObject, Diversion, Effect, Listener, ObjectAction};
 use crate::gap::GapKind;
 use crate::mesh::facts::{Kind, ObjectKey};
@@ -183,7 +183,7 @@ impl TrackedCall {
             doubts.extend(
                 (effect == Effect::None && can_fail_more_often(changed, &after)).then_some(EffectDoubt::OpenOutcome),
             );
-            let has_other_peers = after.peers.iter().any(|peer| before.peers.binary_search(peer).is_err());
+            let has_other_peers = has_new_view(&before.peers, &after.peers);
             let policy = after.caveats.iter().find(|caveat| has_other_peers && is_about_peers(caveat));
             doubts.extend(policy.filter(|_| !before.peers.is_empty()).cloned().map(EffectDoubt::OtherPeers));
             let lost_port =

@@ -9,6 +9,7 @@ mod inspection;
 mod lifelines;
 mod matching;
 mod probes;
+mod risk;
 
 pub(crate) use decide::{find_enforcement, follows_network_policies, is_baseline_of_cilium, sort_by_rank};
 pub use inspection::WireInspection;
@@ -20,6 +21,7 @@ pub use lifelines::{
 pub(crate) use lifelines::{LifelineFault, XDS_PORT, check_lifeline, find_lifelines, has_dns_cache};
 pub(crate) use matching::{is_refused, may_name_client, may_select};
 pub use probes::{describe_closed_probe, find_closed_probes};
+pub(crate) use risk::DenialRisk;
 
 use super::facts::{Enrolment, Kind, NetworkPolicy, NetworkRule, ObjectKey, Pod, PolicyDirection, Transport};
 use super::index::{AddressOwner, Index, SelectingPolicies};
@@ -83,9 +85,7 @@ pub struct SideCheck<'a> {
     doubted: Option<&'a NetworkPolicy>,
     /// A policy that would select the pod, if Cilium had not refused its first version.
     refused: Option<&'a NetworkPolicy>,
-    /// How far the call is from admission if no uncertain rule applies: 0 if it is admitted, 1 if that is still open, and
-    /// 2 if it is denied. It tells two doubtful decisions apart.
-    pub(crate) risk: u8,
+    pub(crate) risk: DenialRisk,
 }
 
 /// A rule with its place.

@@ -7,7 +7,7 @@ use crate::impact::shop::{mtls, namespace, object, run_command, service, workloa
 const GUARD: &str = "--fail-on rejected";
 const CAUSE: &str = "socket-load-balancing";
 
-fn cilium(data: &str) -> String {
+pub(super) fn cilium(data: &str) -> String {
     format!(
         "---\n{{apiVersion: v1, kind: ConfigMap, metadata: {{name: cilium-config, namespace: kube-system}}, data: {{{data}}}}}\n"
     )
@@ -17,7 +17,7 @@ fn felix(spec: &str) -> String {
     object("projectcalico.org/v3", "FelixConfiguration", "default", &format!("{{{spec}}}"))
 }
 
-fn policy(app: &str, rules: &str) -> String {
+pub(super) fn policy(app: &str, rules: &str) -> String {
     object(
         "cilium.io/v2",
         "CiliumNetworkPolicy",
@@ -279,7 +279,7 @@ fn a_new_render_fails_if_it_admits_less_than_the_old() {
     }
 }
 
-fn calico(kind: &str, name: &str, spec: &str) -> String {
+pub(super) fn calico(kind: &str, name: &str, spec: &str) -> String {
     object("projectcalico.org/v3", kind, name, &format!("{{{spec}}}"))
 }
 
@@ -420,29 +420,12 @@ fn a_refused_policy_of_a_render_is_no_certain_break() {
 }
 
 #[test]
-fn unknown_rules_hide_no_cut_by_a_network_policy() {
-    let admitting = |apps: &str| {
-        let from = format!("[{{podSelector: {{matchExpressions: [{{key: app, operator: In, values: [{apps}]}}]}}}}]");
-        let spec = format!("{{podSelector: {{matchLabels: {{app: web}}}}, ingress: [{{from: {from}}}]}}");
-        object("networking.k8s.io/v1", "NetworkPolicy", "in", &spec)
-    };
-    for unknown in [policy("web", "egress: [{toNodes: [{}]}]"), policy("web", "ingress: 5")] {
-        for (old, new, effect) in [
-            (admitting("cart"), admitting("other"), "unknown"),
-            (String::new(), admitting("other"), "unknown"),
-            (admitting("cart"), admitting("cart, other"), "none"),
-            (admitting("other"), admitting("cart"), "none"),
-        ] {
-            let answer = impact(&(shop() + &cilium("") + &unknown + &old), &new, "");
-            assert!(answer.out.starts_with(effect), "{old}{new}{}", answer.out);
-        }
+fn an_invalid_edit_of_a_kind_that_cilium_ignores_is_no_gap() {
+    for (setting, status) in [("enable-policy: never", 0), ("", 1)] {
+        let [old, new] = ["", ", x: 1"].map(|field| {
+            chart("http://web:80") + &cilium(setting) + &policy("none", &format!("ingress: [{{}}]{field}"))
+        });
+        let files = [("old.yaml", old.as_bytes()), ("new.yaml", new.as_bytes())];
+        run_command(&files, "impact --base old.yaml -f new.yaml").assert(status, &[]);
     }
-    // The call never reaches the NetworkPolicy.
-    let rules = "[{action: Deny, source: {serviceAccounts: {selector: has(a)}}}, {action: Allow}]";
-    let first = calico("NetworkPolicy", "first", &format!("order: 10, selector: app == 'web', ingress: {rules}"));
-    impact(&(shop() + &first + &admitting("cart")), &admitting("other"), "").assert(0, &["undetermined"]);
-    // The range may hold the client's address, which is unknown.
-    let by_range = admitting("other").replace("from: [", "from: [{ipBlock: {cidr: 0.0.0.0/0}}, ");
-    let may_admit = first.replace(", {action: Allow}", "").replace("Deny", "Allow");
-    impact(&(shop() + &may_admit + &by_range), &admitting("other"), "").assert(1, &["unknown"]);
 }

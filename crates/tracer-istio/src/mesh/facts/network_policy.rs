@@ -39,7 +39,7 @@ pub struct NetworkRule {
 }
 
 /// An item of `from` or `to`.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum NetworkPeer {
     Pods {
         /// `None`: the policy's own namespace.
@@ -54,13 +54,13 @@ pub enum NetworkPeer {
     Matching(PeerCondition),
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct NetworkPort {
     pub transport: Transport,
     pub ports: PortSelection,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum PortSelection {
     All,
     /// The first and the last port.

@@ -29,7 +29,7 @@ pub struct PolicyTerms {
 }
 
 /// A group of policies that decides a connection, or passes it to the next group.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum PolicyTier {
     Admin,
     /// The tier of NetworkPolicies, of Cilium's policies, and of Calico's without a tier.
@@ -73,7 +73,7 @@ pub enum Inspection {
 }
 
 /// A condition on one end of a connection.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub enum PeerCondition {
     All(Vec<Self>),
     Any(Vec<Self>),
@@ -98,7 +98,7 @@ pub enum PeerCondition {
     Unknown(Name, u32),
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum PeerClass {
     /// A pod without `hostNetwork`.
     Pod,
@@ -116,7 +116,7 @@ pub enum PeerClass {
 }
 
 /// The origin of a label by which a policy selects a pod.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum LabelOwner {
     Pod,
     Namespace,
@@ -126,7 +126,7 @@ pub enum LabelOwner {
     Cluster,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum TextPlace {
     Start,
     End,

@@ -4,7 +4,7 @@
 
 use super::inspection::WireInspection;
 use super::matching::{RuleMatch, SideView, find_refusal, is_refused, match_subject};
-use super::{PlacedRule, PolicyDoubt, SideCheck, SideDecision, WireConnection, WireEnd};
+use super::{DenialRisk, PlacedRule, PolicyDoubt, SideCheck, SideDecision, WireConnection, WireEnd};
 use crate::mesh::facts::{
     Enforcement, Kind, NetworkPolicy, ObjectKey, Pod, PolicyDirection, PolicyOrder, PolicyTerms, PolicyTier, RuleAction,
 };
@@ -21,10 +21,7 @@ struct PolicyEnds<'a> {
     doubted: Option<&'a NetworkPolicy>,
     /// Whether it may leave the current tier by a rule.
     may_pass: bool,
-    /// Whether it has reached a rule that surely admits it.
-    is_admitted: bool,
-    /// Whether it has reached a rule of a NetworkPolicy that may admit it.
-    may_be_admitted: bool,
+    risk: DenialRisk,
 }
 
 /// Returns the order of a tier, and whether it passes on what its rules leave open. The numbers are Calico's.
@@ -93,7 +90,7 @@ pub(super) fn check_side<'a>(
         inspection: None,
         doubted: None,
         refused,
-        risk: 0,
+        risk: DenialRisk::default(),
     };
     if side.policies.is_empty() {
         return Some(side);
@@ -121,9 +118,12 @@ pub(super) fn check_side<'a>(
         && tiers().filter(|tier| is_late(tier)).all(|tier| !ends.deny_by_default(&view, pod, tier))
     {
         ends.admission.get_or_insert(SideDecision::NotIsolated);
-        side.risk = side.policies.iter().any(|policy| policy.is_partial || is_refused(index, policy)).into();
-    } else if !ends.is_admitted {
-        side.risk = if ends.may_be_admitted { 1 } else { 2 };
+    }
+    let is_unknown = |policy: &&NetworkPolicy| {
+        policy.is_partial || is_refused(index, policy) || find_tier(index, &policy.terms.tier).is_none()
+    };
+    if side.policies.iter().any(is_unknown) {
+        ends.risk.add_denial("unknown rules");
     }
     ends.doubt_last_pass(&view, &side.policies);
     if view.is_cilium
@@ -141,7 +141,8 @@ pub(super) fn check_side<'a>(
         && connection.node_port.is_none()
         && view.peer.node().is_some_and(|node| *node == pod.node && !node.is_empty())
         && index.cilium().is_none_or(|cilium| !cilium.guards_own_node);
-    let PolicyEnds { admission, denial, doubt, doubted, .. } = ends;
+    let PolicyEnds { admission, denial, doubt, doubted, risk, .. } = ends;
+    side.risk = risk;
     if let Some(admission) = admission.as_ref().filter(|_| !is_own_node) {
         side.inspection = WireInspection::find(&view, &side, admission);
     }
@@ -181,6 +182,9 @@ impl<'a> PolicyEnds<'a> {
         self.may_pass = false;
         for policy in policies.iter().filter(|policy| policy.is_partial) {
             let may_deny = policy.terms.kind != Kind::NetworkPolicy;
+            if !may_deny {
+                self.risk.add_escape(&policy.key);
+            }
             self.add_unknown(
                 may_deny.then_some(tier),
                 PolicyDoubt::PartialPolicy(policy.terms.kind, policy.key.clone()),
@@ -216,8 +220,12 @@ impl<'a> PolicyEnds<'a> {
                 continue;
             }
             self.denial.get_or_insert((&policy.terms.tier, None));
-            let RuleMatch::Maybe(doubt) = match_subject(view.index, policy, pod) else { return true };
+            let RuleMatch::Maybe(doubt) = match_subject(view.index, policy, pod) else {
+                self.risk.add_denial(&policy.terms.tier);
+                return true;
+            };
             self.add_doubt(policy, doubt);
+            self.risk.add_denial_of_subject(&policy.terms.tier, (&policy.pods, policy.terms.digest));
         }
         false
     }
@@ -242,11 +250,17 @@ impl<'a> PolicyEnds<'a> {
                 RuleAction::Deny => self.denial = Some((&policy.terms.tier, Some(found))),
                 RuleAction::Pass => self.may_pass = true,
             }
-            let RuleMatch::Maybe(doubt) = matched.and(|| match_subject(view.index, policy, pod)) else {
-                self.is_admitted |= found.rule.terms.action == RuleAction::Allow;
-                return true;
-            };
-            self.may_be_admitted |= policy.terms.kind == Kind::NetworkPolicy;
+            let subject = match_subject(view.index, policy, pod);
+            let surely_selects = subject == RuleMatch::Yes;
+            match (policy.terms.kind, found.rule.terms.action) {
+                (Kind::NetworkPolicy, _) if is_last && surely_selects => self.risk.admit(),
+                (Kind::NetworkPolicy, _) => self.risk.add_uncertain_rule(view, found, surely_selects),
+                (_, RuleAction::Deny) => self.risk.add_denial((&policy.key, policy.terms.digest, found.position)),
+                // Cilium's rules that admit have no order.
+                _ if is_last && surely_selects && policy.terms.is_of_cilium() => self.risk.admit(),
+                _ => {}
+            }
+            let RuleMatch::Maybe(doubt) = matched.and(|| subject) else { return true };
             self.add_doubt(policy, doubt);
             if is_last {
                 break;
@@ -265,6 +279,7 @@ impl<'a> PolicyEnds<'a> {
             && policies.iter().any(|policy| policy.terms.is_isolating(view.direction))
         {
             self.denial.get_or_insert((&pass.policy.terms.tier, Some(pass)));
+            self.risk.add_overriding_denial("last pass");
             self.add_doubt(pass.policy, PolicyDoubt::CiliumDiffers("deny what a rule of the tier Baseline passes"));
         }
     }

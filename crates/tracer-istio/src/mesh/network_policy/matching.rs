@@ -213,22 +213,31 @@ impl<'v> SideView<'v> {
         if rule.peers.is_empty() {
             return RuleMatch::Yes;
         }
-        let (end, is_plain) = (self.peer, policy.terms.kind == Kind::NetworkPolicy && !self.is_cilium);
-        let matched = RuleMatch::any(rule.peers.iter().map(|peer| {
-            match peer {
-                NetworkPeer::Block { cidr, except } if is_plain => match_block(*cidr, except, end),
-                NetworkPeer::Block { cidr, except } => except
-                    .iter()
-                    .fold(self.match_range(*cidr, end), |all, one| all.and(|| self.match_range(*one, end).negate())),
-                NetworkPeer::Pods { .. } if !is_plain && end.node().is_some() => RuleMatch::No,
-                NetworkPeer::Pods { namespaces, pods } => match_pods(self, policy, namespaces.as_ref(), pods)
-                    .and(|| if self.is_cilium { doubt_hidden_labels(self.index, pods) } else { RuleMatch::Yes }),
-                NetworkPeer::Matching(condition) => evaluate(condition, &|test| self.match_test(test, end)),
-            }
-        }));
-        let of_host = || self.find_host_doubt().filter(|_| is_plain || self.direction == PolicyDirection::Ingress);
+        let matched = RuleMatch::any(rule.peers.iter().map(|peer| self.match_peer(policy, peer)));
+        let of_host =
+            || self.find_host_doubt().filter(|_| self.is_plain(policy) || self.direction == PolicyDirection::Ingress);
         let doubt = || of_host().or(self.connection.node_port.is_some().then_some(PolicyDoubt::NodePort));
         matched.and(|| doubt().map_or(RuleMatch::Yes, RuleMatch::Maybe))
+    }
+
+    /// Compares one peer of a rule, without the doubts that hold for all peers.
+    pub(super) fn match_peer(&self, policy: &NetworkPolicy, peer: &NetworkPeer) -> RuleMatch {
+        let (end, is_plain) = (self.peer, self.is_plain(policy));
+        match peer {
+            NetworkPeer::Block { cidr, except } if is_plain => match_block(*cidr, except, end),
+            NetworkPeer::Block { cidr, except } => except
+                .iter()
+                .fold(self.match_range(*cidr, end), |all, one| all.and(|| self.match_range(*one, end).negate())),
+            NetworkPeer::Pods { .. } if !is_plain && end.node().is_some() => RuleMatch::No,
+            NetworkPeer::Pods { namespaces, pods } => match_pods(self, policy, namespaces.as_ref(), pods)
+                .and(|| if self.is_cilium { doubt_hidden_labels(self.index, pods) } else { RuleMatch::Yes }),
+            NetworkPeer::Matching(condition) => evaluate(condition, &|test| self.match_test(test, end)),
+        }
+    }
+
+    /// Returns whether only the rules of Kubernetes are known to apply to a policy.
+    fn is_plain(&self, policy: &NetworkPolicy) -> bool {
+        policy.terms.kind == Kind::NetworkPolicy && !self.is_cilium
     }
 
     /// Returns the doubt about a peer in a node's network.
