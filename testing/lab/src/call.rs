@@ -89,6 +89,9 @@ pub struct CallRequest {
     /// The time that the connection stays open after the answer.
     #[serde(default)]
     pub hold_ms: u64,
+    /// After `hold_ms`, the connection stays open until its client has the answers of this many calls with this field.
+    #[serde(default)]
+    pub hold_for_answers: usize,
 }
 
 /// What the client sends first.
@@ -127,7 +130,8 @@ pub struct ExpectedVerdict {
 impl CallRequest {
     /// Returns whether the call ends without waiting for a timer. A call that waits sets one of its times.
     pub(crate) fn is_prompt(&self) -> bool {
-        self.hold_ms == 0 && self.connect_timeout_ms.is_none() && self.timeout_ms == default_timeout_ms()
+        let is_held = self.hold_ms > 0 || self.hold_for_answers > 0;
+        !is_held && self.connect_timeout_ms.is_none() && self.timeout_ms == default_timeout_ms()
     }
 
     pub(crate) fn timeout(&self) -> Duration {

@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::process::{ChildStdin, ChildStdout, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::task::{self, Poll, ready};
 use std::thread;
 use std::time::Duration;
@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
@@ -234,7 +235,7 @@ async fn exchange_payload(command: &CallCommand, stream: TcpStream, result: &mut
             result.status = status;
             result.receivers.extend(banner_from);
             result.ending = CallEnding::Answered;
-            tokio::time::sleep(Duration::from_millis(command.request.hold_ms)).await;
+            hold(&command.request).await;
             drop(connection);
         }
         Ok(Err(error)) => result.ending = exchange_failure(&error, &stats),
@@ -242,6 +243,17 @@ async fn exchange_payload(command: &CallCommand, stream: TcpStream, result: &mut
     }
     result.bytes_sent = stats.sent.load(Ordering::Relaxed);
     result.bytes_received = stats.received.load(Ordering::Relaxed);
+}
+
+/// Waits for as long as an answered call keeps its connection open.
+async fn hold(request: &CallRequest) {
+    /// Ends the wait if one of the other calls has failed.
+    const LONGEST_WAIT: Duration = Duration::from_mins(1);
+    static ANSWERS: LazyLock<watch::Sender<usize>> = LazyLock::new(watch::Sender::default);
+    ANSWERS.send_modify(|answers| *answers += usize::from(request.hold_for_answers > 0));
+    tokio::time::sleep(Duration::from_millis(request.hold_ms)).await;
+    let mut answers = ANSWERS.subscribe();
+    let _given_up = timeout(LONGEST_WAIT, answers.wait_for(|answers| *answers >= request.hold_for_answers)).await;
 }
 
 /// Returns how a connect failed.
@@ -450,6 +462,19 @@ mod tests {
     use std::process::Command;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_held_call_waits_for_the_answers_of_its_group() {
+        let parse = |text| serde_json::from_str::<CallRequest>(text).unwrap();
+        let held = parse(r#"{"to": "10.0.0.1:80", "send": "tcp", "hold_for_answers": 2}"#);
+        let mut first = std::pin::pin!(hold(&held));
+        tokio::select! {
+            biased;
+            () = &mut first => panic!("the call did not wait"),
+            () = async { hold(&parse(r#"{"to": "10.0.0.1:80", "send": "tcp", "hold_ms": 20}"#)).await } => {}
+        }
+        tokio::join!(first, hold(&held));
+    }
 
     #[test]
     fn unreadable_reply_fails_current_and_later_calls() {
