@@ -109,10 +109,17 @@ extern "C" fn follow_received(packet: *mut __sk_buff) -> u32 {
 fn note_sent(ctx: &SkBuffContext, segment: TcpSegment) {
     // Most packets of short connections have no payload, and need no lookup. The exceptions are the SYN, the first FIN, a
     // RST before the close, and the last ACK of a handshake whose `connect` event was not reported.
-    if segment.length == 0 {
-        if segment.flags & (tcp_flags::SYN | tcp_flags::ACK) == tcp_flags::SYN {
+    if segment.flags & (tcp_flags::SYN | tcp_flags::ACK) == tcp_flags::SYN {
+        let cookie = packet_cookie(ctx);
+        // An entry with another sequence number is from an earlier connect(2) on this socket.
+        let sequence = live_sockets::find(cookie).map(|socket| socket.next_sequence[direction::SENT as usize]);
+        if sequence.is_none_or(|known| known != 0 && known != segment.sequence) {
+            connection::adopt_connecting(ctx.skb.skb, cookie);
+        }
+        if segment.length == 0 {
             return note_syn(ctx, segment);
         }
+    } else if segment.length == 0 {
         let (state, wanted) =
             (socket_state(ctx), if segment.flags & tcp_flags::FIN == 0 { ESTABLISHED } else { FIN_WAIT1 });
         if segment.flags & tcp_flags::RST != 0 {

@@ -11,7 +11,7 @@ use core::ffi::c_void;
 use core::ptr::read_volatile;
 
 use aya_ebpf::Global;
-use aya_ebpf::helpers::generated::{bpf_probe_read_kernel, bpf_skc_to_tcp_sock};
+use aya_ebpf::helpers::generated::{bpf_get_current_task, bpf_probe_read_kernel, bpf_skc_to_tcp_sock};
 use tracer_common::{ABSENT, PROXY_GID, SocketInfo, socket_flags};
 
 use crate::packet::ReadPacket;
@@ -343,6 +343,12 @@ impl TcpSock {
         read_field(self.0, &TCP_SOCK__SEGS_IN)
     }
 
+    /// Includes the segment that is being sent.
+    #[inline(always)]
+    pub fn segments_sent(self) -> u32 {
+        read_field(self.0, &TCP_SOCK__SEGS_OUT)
+    }
+
     #[inline(always)]
     pub fn rcv_nxt(self) -> u32 {
         read_field(self.0, &TCP_SOCK__RCV_NXT)
@@ -429,6 +435,13 @@ fn read_queued_error(address: u64) -> Option<u32> {
         return None;
     }
     read_at_address(buffer + u64::from(control), &SOCK_EXTERR_SKB__ERRNO)
+}
+
+/// Returns the ID of the running thread. Before Linux 6.10, a program on packets cannot call `bpf_get_current_pid_tgid`.
+#[inline(always)]
+pub fn read_thread_id() -> u32 {
+    // SAFETY: a helper without arguments.
+    read_at_address(unsafe { bpf_get_current_task() }, &TASK__PID).unwrap_or(0)
 }
 
 /// Returns whether the memory at `address` still has the socket with this cookie, open or closed.

@@ -63,7 +63,7 @@ impl StateChange {
         let Some(sk) = Sock::new(ctx.arg(0)) else { return };
         let known = live_sockets::find_socket(sk);
         let mut dialled = DialBody { address: [0; 2], port: 0, has_failed: 0 };
-        // If the kernel has skipped the change to SYN_SENT, the socket's next change shows that it has sent a SYN.
+        // If the kernel has skipped the change to SYN_SENT and a firewall has dropped the SYN, the dial is still there.
         if (known.is_none() || matches!(self, Self::Connecting)) && sk.existing_cookie() != 0 {
             dials::take_dial(sk.existing_cookie(), &raw mut dialled);
         }
@@ -110,26 +110,13 @@ impl StateChange {
         }
         match self {
             Self::Connecting if entry == Entry::Spare => {}
-            Self::Connecting => track_connecting(socket, &dialled),
+            Self::Connecting => connection::track_connecting(socket, bpf_get_current_pid_tgid() as u32, &dialled),
             Self::Accepted if entry != Entry::Known => connection::report_accept(socket, entry, tcp),
             // A connect looks like an accept if both sides connect at the same time, or if a socket connects to itself.
             Self::Connected | Self::Accepted => connection::report_connect(socket, entry, sk, tcp),
             Self::Closed { from } => closing::report_close(socket, entry, sk, tcp, from),
         }
     }
-}
-
-/// Starts to track a socket that connects.
-///
-/// This runs in the thread that called connect(2). Later hooks cannot find out which thread it was, so the thread is
-/// recorded here. The source port is not chosen yet (trap 1 in `docs/kernel.md`).
-#[inline(always)]
-fn track_connecting(socket: &mut TrackedSocket, dialled: &DialBody) {
-    let at = ring::now();
-    socket.since = at;
-    socket.info.tid = bpf_get_current_pid_tgid() as u32;
-    budget::charge_connection(socket, at);
-    dials::compare(socket, dialled);
 }
 
 /// Keeps the error of a failed connect for `closing::report_late`. The application fetches it long before a scan.

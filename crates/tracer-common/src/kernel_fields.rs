@@ -89,11 +89,13 @@ macro_rules! with_kernel_fields {
             TCP_SOCK__SND_UNA: "tcp_sock", "snd_una", REQUIRED;
             TCP_SOCK__SND_NXT: "tcp_sock", "snd_nxt", Some("the size of the payload on which a connection hangs");
             TCP_SOCK__SEGS_IN: "tcp_sock", "segs_in", Some("whether the peer of a hanging connection is alive");
+            TCP_SOCK__SEGS_OUT: "tcp_sock", "segs_out", Some("a connect that the kernel did not report on a busy CPU");
             TCP_SOCK__RCV_NXT: "tcp_sock", "rcv_nxt", REQUIRED;
             TCP_SOCK__COPIED_SEQ: "tcp_sock", "copied_seq", Some("whether an application has read a request");
             TCP_SOCK__BYTES_ACKED: "tcp_sock", "bytes_acked", REQUIRED;
             TCP_SOCK__BYTES_SENT: "tcp_sock", "bytes_sent", Some("bytes sent");
             TCP_SOCK__BYTES_RECEIVED: "tcp_sock", "bytes_received", Some("bytes received");
+            TASK__PID: "task_struct", "pid", Some("the thread of a connect that the kernel did not report on a busy CPU");
         }
     };
 }

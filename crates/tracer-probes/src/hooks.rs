@@ -103,7 +103,7 @@ pub(super) const JUMPS: [Jump; 2] = [
 ///
 /// Linux 6.1 and later skip a tracing program that is already running on the same CPU. For example, the program is handling
 /// a connect when a softirq interrupts it and accepts another connection. On a busy CPU, about one in several thousand
-/// state changes is skipped. The hooks of `STATE_RECOVERY` report it later.
+/// state changes is skipped, and more from Linux 7.0 on (trap 31). The hooks of `STATE_RECOVERY` report it later.
 ///
 /// Misses: SYNs that a listener drops, and connects that fail before SYN_SENT, for example because there is no route
 /// (trap 17). Since 4.16; with BTF since 5.5.

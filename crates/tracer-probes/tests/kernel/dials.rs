@@ -9,6 +9,7 @@ use tracer_probes::{EventKind, HookState, NodeCgroups, ProbeConfig};
 
 use crate::coverage::TestCgroup;
 use crate::harness::{Namespace, Trace, address, assert_conserved, sh};
+use crate::socket_map::skip_state_changes;
 
 const SERVICE: &str = "10.96.0.8:80";
 const SERVICE6: &str = "[fd96::8]:80";
@@ -140,6 +141,17 @@ async fn trap_30_leaves_a_load_balancer_alone_that_does_not_share_its_hook() {
 }
 
 #[tokio::test]
+async fn trap_31_takes_no_connect_for_a_failed_dial_if_its_state_changes_are_skipped() {
+    const RING_BYTES: u32 = 1 << 21;
+    let node = Node::new("dials-skipped");
+    let _balancer = node.balance(Sharing::Shared);
+    let mut trace = Trace::with(&node.namespace, &ProbeConfig { ring_bytes: RING_BYTES, ..node.config() });
+    skip_state_changes(RING_BYTES);
+    check_dials(&node, &mut trace);
+    assert!(trace.probes.read_counts().expect("counts").recovered >= 5, "the program still runs");
+}
+
+#[tokio::test]
 async fn each_refused_dial_of_a_flood_is_reported_or_counted() {
     let node = Node::new("dials-flood");
     let _balancer = node.balance(Sharing::Shared);
@@ -156,7 +168,9 @@ async fn each_refused_dial_of_a_flood_is_reported_or_counted() {
     let counted: u64 = shed.iter().map(count).sum();
     assert!(counted > 0 && dials.contains(&(EMPTY6.to_owned(), None)), "{counted}");
     assert_eq!(dials.len() as u64 + counted, 1601);
+    trace.probes.flush_late_events().expect("a scan");
     trace.detach();
+    assert_eq!(trace.connect_errors().len(), 1000);
     let counts = trace.probes.read_counts().expect("counts");
     assert_conserved(&counts);
     assert_eq!(counts.of(EventKind::Dial).lost, 0);

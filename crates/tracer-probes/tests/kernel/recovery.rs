@@ -2,7 +2,7 @@
 //! kernel skips the eBPF program that handles the change, or if the kernel closes a socket without any event (trap 20
 //! in `docs/kernel.md`).
 //!
-//! The kernel skips a program if an interrupt triggers the program while it is already running on the same CPU. The
+//! The kernel skips a program if an interrupt or another task triggers it while it is running on the same CPU. The
 //! next hook that sees the socket then reports the missed change.
 //!
 //! The probes track each socket in a map, under the socket's cookie (the kernel's ID of the socket). The tests imitate
@@ -15,10 +15,10 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use tracer_engine::socket::{ConnectError, Direction, FinSender, Reset, SocketChange, SocketEvent, Unreachable};
 use tracer_istio::net::Cookie;
-use tracer_probes::{EventCounts, EventKind};
+use tracer_probes::{EventCounts, EventKind, ProbeConfig};
 
 use crate::harness::{Namespace, Trace, address, assert_conserved, handshake, isolated_trace, set_option, sh, tcp4};
-use crate::socket_map::SocketMapEntry;
+use crate::socket_map::{SocketMapEntry, skip_state_changes};
 
 /// A traced connection. `entry` is a copy of one entry of the probes' socket map: a test can load it, edit it and store
 /// it again.
@@ -299,6 +299,52 @@ async fn reports_a_recovered_failure_without_an_error_as_gone() {
     // result of the connect, and count its `connect` event as lost.
     assert_eq!(recovered.change, SocketChange::Gone);
     assert_eq!(counts.of(EventKind::Connect).lost, 1, "{counts:?}");
+}
+
+#[tokio::test]
+async fn trap_31_recovers_connects_of_which_every_state_change_was_skipped() {
+    const RING_BYTES: u32 = 1 << 22;
+    let (namespace, scope) = (Namespace::new(), vec!["127.8.31.0/24".parse().expect("a network")]);
+    let mut trace = Trace::with(&namespace, &ProbeConfig { ring_bytes: RING_BYTES, scope, ..ProbeConfig::default() });
+    skip_state_changes(RING_BYTES);
+    let (cookies, thread) = namespace.run(|| {
+        let (listener, to) = (TcpListener::bind("127.8.31.1:80").expect("a listener"), address("127.8.31.1:80").into());
+        TcpStream::connect("127.9.31.1:1").expect_err("no listener outside of the scope");
+        let [plain, fast, retrying] = [(); 3].map(|()| tcp4());
+        plain.connect(&to).expect("a connection");
+        plain.send(b"hello").expect("a write");
+        // With Fast Open, the SYN has payload.
+        set_option(&fast, libc::IPPROTO_TCP, libc::TCP_FASTOPEN_NO_COOKIE, 1);
+        fast.send_to_with_flags(b"hello", &to, libc::MSG_FASTOPEN).expect("a connection");
+        retrying.connect(&address("127.8.31.1:1").into()).expect_err("no listener");
+        retrying.connect(&to).expect("a connection");
+        retrying.send(b"hello").expect("a write");
+        for server in listener.incoming().take(3) {
+            server.expect("a connection").read_exact(&mut [0; 5]).expect("a read");
+        }
+        let cookies = [plain, fast, retrying].map(|mut client| {
+            assert_eq!(client.read(&mut [0]).expect("the server's FIN"), 0);
+            Cookie(client.cookie().expect("a cookie"))
+        });
+        // SAFETY: a system call without arguments.
+        (cookies, u32::try_from(unsafe { libc::gettid() }).expect("a thread's ID"))
+    });
+    let is_closed = |events: &[SocketEvent], cookie: Cookie| {
+        events.iter().any(|event| event.socket.cookie == cookie && matches!(event.change, SocketChange::Closed(_)))
+    };
+    trace.wait_for("the closes", |events| cookies.iter().all(|cookie| is_closed(events, *cookie))).await;
+    trace.detach();
+    for cookie in cookies {
+        let connected = trace.connected().into_iter().filter(|event| event.socket.cookie == cookie);
+        let connected: Vec<_> = connected.map(|event| (event.socket.remote.port, event.socket.owner.tid)).collect();
+        assert_eq!(connected, [(80, thread)], "{}", trace.list());
+        assert_eq!(trace.close_of(cookie).first_fin, Some(FinSender::Peer));
+    }
+    assert_eq!(trace.payloads(cookies[0], Direction::Sent).len(), 1, "{}", trace.list());
+    assert_eq!(trace.connect_errors(), [ConnectError::Refused], "{}", trace.list());
+    let counts = trace.probes.read_counts().expect("counts");
+    assert_conserved(&counts);
+    assert!(counts.recovered >= 7 && counts.lost() == 0, "{counts:?}");
 }
 
 /// A client becomes ESTABLISHED before it sends the last ACK of the handshake. If the probes miss this change of state

@@ -1,9 +1,11 @@
 //! Access to the probes' map of tracked sockets. The kernel sometimes does not run a probe, or does not report a close
 //! (see `recovery.rs`). A test cannot provoke these failures, so it imitates their effect by editing the map.
 
-use std::fs;
+use std::fs::{self, File};
+use std::os::fd::AsRawFd;
 
-use aya::maps::{HashMap, Map, MapData};
+use aya::maps::{HashMap, Map, MapData, MapInfo};
+use aya::programs::{loaded_links, loaded_programs};
 
 /// Opens the hash map with this name of all probes of this process. `N` is the size of a value.
 pub(crate) fn open_hash_maps<K: aya::Pod, const N: usize>(name: &str) -> Vec<HashMap<MapData, K, [u8; N]>> {
@@ -20,6 +22,27 @@ pub(crate) fn open_maps(name: &str) -> Vec<MapData> {
     };
     let files: Vec<_> = fs::read_dir("/proc/self/fdinfo").expect("descriptors").flatten().collect();
     files.into_iter().filter_map(open).collect()
+}
+
+/// Detaches the program on state changes, as if the kernel skipped each of its runs. Tests run in parallel, and their
+/// probes are recognized only by the size of the ring. So each test must use a different size.
+pub(crate) fn skip_state_changes(ring_bytes: u32) {
+    let is_ring = |id: &u32| MapInfo::from_id(*id).is_ok_and(|map| map.max_entries() == ring_bytes);
+    let link = fs::read_dir("/proc/self/fdinfo").expect("descriptors").flatten().find_map(|file| {
+        let info = fs::read_to_string(file.path()).ok().filter(|info| info.contains("inet_sock_set_state"))?;
+        let number = |key: &str| info.lines().find_map(|line| line.strip_prefix(key)?.trim().parse::<u32>().ok());
+        let id = number("prog_id:")?;
+        let program = loaded_programs().flatten().find(|program| program.id() == id)?;
+        let link = (file.file_name().to_str()?.parse().ok()?, number("link_id:")?);
+        program.map_ids().ok()??.iter().any(is_ring).then_some(link)
+    });
+    let ((descriptor, id), nothing) = (link.expect("the program's link"), File::open("/dev/null").expect("a file"));
+    // SAFETY: the descriptor stays open, and its owner only closes it.
+    assert_eq!(unsafe { libc::dup3(nothing.as_raw_fd(), descriptor, libc::O_CLOEXEC) }, descriptor);
+    // The child of another test has a copy of the descriptor until it starts its program.
+    while loaded_links().flatten().any(|link| link.id() == id) {
+        std::thread::yield_now();
+    }
 }
 
 /// A copy of one entry of `LIVE`, the array in which the probes track sockets. Also holds the array's file descriptor.

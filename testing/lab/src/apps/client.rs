@@ -473,7 +473,7 @@ mod tests {
             () = &mut first => panic!("the call did not wait"),
             () = async { hold(&parse(r#"{"to": "10.0.0.1:80", "send": "tcp", "hold_ms": 20}"#)).await } => {}
         }
-        tokio::join!(first, hold(&held));
+        timeout(Duration::from_secs(30), async { tokio::join!(first, hold(&held)) }).await.unwrap();
     }
 
     #[test]
