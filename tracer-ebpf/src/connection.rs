@@ -61,12 +61,12 @@ pub extern "C" fn adopt_connecting(packet: *mut __sk_buff, cookie: u64) -> u32 {
     dials::take_dial(cookie, &raw mut dialled);
     // Only the first SYN has the time and the thread of its connect.
     let is_first = i32::from(sk.state()) == SYN_SENT && tcp.segments_sent() == 1;
-    if !is_first || scope::is_known_outside(sk) || live_sockets::find_older(sk.address()).is_some() {
+    if !is_first || scope::is_known_outside(sk) {
         return 0;
     }
-    if let Some(previous) = live_sockets::find(cookie) {
+    if let Some(previous) = live_sockets::find_socket(sk) {
         closing::report_late(previous);
-        live_sockets::remove(cookie);
+        live_sockets::forget(previous);
     }
     let mut place = MaybeUninit::uninit();
     let (new, true) = NewSocket::read(&mut place, sk, tcp.local_port()) else { return 0 };

@@ -110,14 +110,9 @@ fn note_sent(ctx: &SkBuffContext, segment: TcpSegment) {
     // Most packets of short connections have no payload, and need no lookup. The exceptions are the SYN, the first FIN, a
     // RST before the close, and the last ACK of a handshake whose `connect` event was not reported.
     if segment.flags & (tcp_flags::SYN | tcp_flags::ACK) == tcp_flags::SYN {
-        let cookie = packet_cookie(ctx);
-        // An entry with another sequence number is from an earlier connect(2) on this socket.
-        let sequence = live_sockets::find(cookie).map(|socket| socket.next_sequence[direction::SENT as usize]);
-        if sequence.is_none_or(|known| known != 0 && known != segment.sequence) {
-            connection::adopt_connecting(ctx.skb.skb, cookie);
-        }
+        note_syn(ctx, segment);
         if segment.length == 0 {
-            return note_syn(ctx, segment);
+            return;
         }
     } else if segment.length == 0 {
         let (state, wanted) =
@@ -173,8 +168,16 @@ fn note_received(ctx: &SkBuffContext, segment: TcpSegment) {
 /// Keeps what a late report of a failed connect needs. NAT may have changed the packet's port, but not the socket's.
 #[inline(always)]
 fn note_syn(ctx: &SkBuffContext, segment: TcpSegment) {
-    if let Some(socket) = live_sockets::find(packet_cookie(ctx)) {
-        scope::note_sent_syn(segment.sequence, socket.is_quiet);
+    let cookie = packet_cookie(ctx);
+    // An entry with another sequence number is from an earlier connect(2) on this socket.
+    let sequence = live_sockets::find(cookie).map(|socket| socket.next_sequence[direction::SENT as usize]);
+    if sequence.is_none_or(|known| known != 0 && known != segment.sequence) {
+        connection::adopt_connecting(ctx.skb.skb, cookie);
+    }
+    if let Some(socket) = live_sockets::find(cookie) {
+        if segment.length == 0 {
+            scope::note_sent_syn(segment.sequence, socket.is_quiet);
+        }
         socket.next_sequence[direction::SENT as usize] = segment.sequence;
         let sk = packet_socket(ctx);
         if !sk.is_null() {

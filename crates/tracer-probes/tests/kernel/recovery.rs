@@ -316,7 +316,10 @@ async fn trap_31_recovers_connects_of_which_every_state_change_was_skipped() {
         // With Fast Open, the SYN has payload.
         set_option(&fast, libc::IPPROTO_TCP, libc::TCP_FASTOPEN_NO_COOKIE, 1);
         fast.send_to_with_flags(b"hello", &to, libc::MSG_FASTOPEN).expect("a connection");
-        retrying.connect(&address("127.8.31.1:1").into()).expect_err("no listener");
+        let refusing = address("127.8.31.1:1").into();
+        retrying.connect(&refusing).expect_err("no listener");
+        set_option(&retrying, libc::IPPROTO_TCP, libc::TCP_FASTOPEN_NO_COOKIE, 1);
+        retrying.send_to_with_flags(b"hello", &refusing, libc::MSG_FASTOPEN).expect_err("no listener");
         retrying.connect(&to).expect("a connection");
         retrying.send(b"hello").expect("a write");
         for server in listener.incoming().take(3) {
@@ -341,10 +344,10 @@ async fn trap_31_recovers_connects_of_which_every_state_change_was_skipped() {
         assert_eq!(trace.close_of(cookie).first_fin, Some(FinSender::Peer));
     }
     assert_eq!(trace.payloads(cookies[0], Direction::Sent).len(), 1, "{}", trace.list());
-    assert_eq!(trace.connect_errors(), [ConnectError::Refused], "{}", trace.list());
+    assert_eq!(trace.connect_errors(), [ConnectError::Refused; 2], "{}", trace.list());
     let counts = trace.probes.read_counts().expect("counts");
     assert_conserved(&counts);
-    assert!(counts.recovered >= 7 && counts.lost() == 0, "{counts:?}");
+    assert!(counts.recovered >= 8 && counts.lost() == 0, "{counts:?}");
 }
 
 /// A client becomes ESTABLISHED before it sends the last ACK of the handshake. If the probes miss this change of state

@@ -3,6 +3,7 @@
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
+use std::sync::Mutex;
 
 use aya::maps::{HashMap, Map, MapData, MapInfo};
 use aya::programs::{loaded_links, loaded_programs};
@@ -27,6 +28,9 @@ pub(crate) fn open_maps(name: &str) -> Vec<MapData> {
 /// Detaches the program on state changes, as if the kernel skipped each of its runs. Tests run in parallel, and their
 /// probes are recognized only by the size of the ring. So each test must use a different size.
 pub(crate) fn skip_state_changes(ring_bytes: u32) {
+    // Listing the links opens a second descriptor for each, which another test must not take for its own.
+    static TURN: Mutex<()> = Mutex::new(());
+    let _turn = TURN.lock();
     let is_ring = |id: &u32| MapInfo::from_id(*id).is_ok_and(|map| map.max_entries() == ring_bytes);
     let link = fs::read_dir("/proc/self/fdinfo").expect("descriptors").flatten().find_map(|file| {
         let info = fs::read_to_string(file.path()).ok().filter(|info| info.contains("inet_sock_set_state"))?;
