@@ -3,7 +3,7 @@
 //! Normally, the program on `inet_sock_set_state` (in the module `tracepoints`) calls the functions of this module. But
 //! the kernel skips a tracing program that would interrupt itself on the same CPU, as when a softirq accepts a
 //! connection while the program handles a connect, or while it is preempted (trap 31). The programs on packets are never
-//! skipped. They find a missed connect by `adopt_connecting` and `recover_connect`, and a missed accept by `adopt_open`.
+//! skipped. They find a missed connect at its SYN and by `recover_connect`, and a missed accept by `adopt_open`.
 //!
 //! A *cookie* is the kernel's unique ID of a socket. A *child* is a socket that a listener creates for a new
 //! connection.
@@ -11,7 +11,6 @@
 use core::ffi::c_void;
 use core::mem::MaybeUninit;
 
-use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::helpers::generated::{bpf_jiffies64, bpf_probe_read_kernel};
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::PerCpuArray;
@@ -22,13 +21,13 @@ use tracer_common::{
 };
 
 use crate::kernel_structs::tcp_state::{CLOSE, ESTABLISHED, FIN_WAIT1, SYN_RECV, SYN_SENT};
-use crate::kernel_structs::{Sock, TcpSock, read_thread_id};
+use crate::kernel_structs::{Sock, TcpSock};
 use crate::live_sockets::{self, Entry, HTTP2_PREFACE_READ, NewSocket, PAYLOAD_DONE, TrackedSocket};
-use crate::packet::{FirstBytesRecord, TcpSegment, packet_socket, starts_http2};
+use crate::packet::{FirstBytesRecord, TcpSegment, starts_http2};
 use crate::ring::{self, EventContext, SharedWord};
 use crate::scope::{self, syn};
 use crate::untracked::{self, note_untracked};
-use crate::{budget, closing, dials, older};
+use crate::{budget, dials, older};
 
 /// The jiffy in which the probes first handled a state change, or last had no room for a socket. Each socket from a later
 /// jiffy has an entry, unless the kernel skipped the program.
@@ -49,30 +48,6 @@ pub fn track_connecting(socket: &mut TrackedSocket, thread: u32, dialled: &DialB
     (socket.since, socket.info.tid) = (at, thread);
     budget::charge_connection(socket, at);
     dials::compare(socket, dialled);
-}
-
-/// Starts to track the sender of a SYN whose connect has no entry, in case the kernel has skipped its change to SYN_SENT.
-/// The kernel may skip all its other changes too, and its dial would then look like a connect that failed before the SYN.
-#[unsafe(no_mangle)]
-#[inline(never)]
-pub extern "C" fn adopt_connecting(packet: *mut __sk_buff, cookie: u64) -> u32 {
-    let Some(sk) = Sock::from_cgroup_context(packet_socket(&SkBuffContext::new(packet)).cast()) else { return 0 };
-    let (tcp, mut dialled) = (sk.into_tcp(), DialBody { address: [0; 2], port: 0, has_failed: 0 });
-    dials::take_dial(cookie, &raw mut dialled);
-    // Only the first SYN has the time and the thread of its connect.
-    let is_first = i32::from(sk.state()) == SYN_SENT && tcp.segments_sent() == 1;
-    if !is_first || scope::is_known_outside(sk) {
-        return 0;
-    }
-    if let Some(previous) = live_sockets::find_socket(sk) {
-        closing::report_late(previous);
-        live_sockets::forget(previous);
-    }
-    let mut place = MaybeUninit::uninit();
-    let (new, true) = NewSocket::read(&mut place, sk, tcp.local_port()) else { return 0 };
-    let Some(socket) = new.insert(cookie) else { return 0 };
-    track_connecting(socket, read_thread_id(), &dialled);
-    1
 }
 
 /// Reports a successful connect. The socket is not known yet if the connect began before the probes were attached, or if

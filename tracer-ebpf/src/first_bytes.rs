@@ -7,6 +7,8 @@
 //! The kernel's own work on a packet empties the processor's caches, so each jump to distant code is slow. So a program has
 //! only the code for a usual later packet, and calls a function for all others.
 
+use core::mem::MaybeUninit;
+
 use aya_ebpf::EbpfContext;
 use aya_ebpf::bindings::__sk_buff;
 use aya_ebpf::helpers::generated::bpf_get_socket_cookie;
@@ -14,15 +16,15 @@ use aya_ebpf::macros::cgroup_skb;
 use aya_ebpf::programs::SkBuffContext;
 use tracer_common::dialogue::protocol;
 use tracer_common::direction::{self, CONTINUED};
-use tracer_common::{FirstBytesBody, MAX_FIRST_BYTES, kind, tcp_flags};
+use tracer_common::{DialBody, FirstBytesBody, MAX_FIRST_BYTES, kind, tcp_flags};
 
 use crate::connection::{self, EarlyPayload, TriggerPacket};
-use crate::kernel_structs::Sock;
-use crate::kernel_structs::tcp_state::{CLOSE, ESTABLISHED, FIN_WAIT1, LISTEN};
-use crate::live_sockets::{self, HTTP2_PREFACE_READ, PAYLOAD_DONE, TrackedSocket};
+use crate::kernel_structs::tcp_state::{CLOSE, ESTABLISHED, FIN_WAIT1, LISTEN, SYN_SENT};
+use crate::kernel_structs::{Sock, read_thread_id};
+use crate::live_sockets::{self, HTTP2_PREFACE_READ, NewSocket, PAYLOAD_DONE, TrackedSocket};
 use crate::packet::{FirstBytesRecord, TcpSegment, packet_socket, read_words, socket_state, starts_http2};
 use crate::ring::{self, EventContext};
-use crate::{dialogue, dns, drops, is_idle, older, scope};
+use crate::{closing, dialogue, dials, dns, drops, is_idle, older, scope};
 
 const PASS: i32 = 1;
 
@@ -172,7 +174,7 @@ fn note_syn(ctx: &SkBuffContext, segment: TcpSegment) {
     // An entry with another sequence number is from an earlier connect(2) on this socket.
     let sequence = live_sockets::find(cookie).map(|socket| socket.next_sequence[direction::SENT as usize]);
     if sequence.is_none_or(|known| known != 0 && known != segment.sequence) {
-        connection::adopt_connecting(ctx.skb.skb, cookie);
+        adopt_connecting(ctx.skb.skb, cookie);
     }
     if let Some(socket) = live_sockets::find(cookie) {
         if segment.length == 0 {
@@ -185,6 +187,30 @@ fn note_syn(ctx: &SkBuffContext, segment: TcpSegment) {
             socket.info.local_port = unsafe { (*sk).src_port } as u16;
         }
     }
+}
+
+/// Starts to track the sender of a SYN whose connect has no entry, in case the kernel has skipped its change to SYN_SENT.
+/// The kernel may skip all its other changes too, and its dial would then look like a connect that failed before the SYN.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn adopt_connecting(packet: *mut __sk_buff, cookie: u64) -> u32 {
+    let Some(sk) = Sock::from_cgroup_context(packet_socket(&SkBuffContext::new(packet)).cast()) else { return 0 };
+    let (tcp, mut dialled) = (sk.into_tcp(), DialBody { address: [0; 2], port: 0, has_failed: 0 });
+    dials::take_dial(cookie, &raw mut dialled);
+    // Only the first SYN has the time and the thread of its connect.
+    let is_first = i32::from(sk.state()) == SYN_SENT && tcp.segments_sent() == 1;
+    if !is_first || scope::is_known_outside(sk) {
+        return 0;
+    }
+    if let Some(previous) = live_sockets::find_socket(sk) {
+        closing::report_late(previous);
+        live_sockets::forget(previous);
+    }
+    let mut place = MaybeUninit::uninit();
+    let (new, true) = NewSocket::read(&mut place, sk, tcp.local_port()) else { return 0 };
+    let Some(socket) = new.insert(cookie) else { return 0 };
+    connection::track_connecting(socket, read_thread_id(), &dialled);
+    1
 }
 
 #[inline(always)]
