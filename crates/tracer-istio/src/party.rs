@@ -7,7 +7,7 @@ use crate::walk::outcome::Outcome;
 use std::net::IpAddr;
 
 /// The client or server of a flow: an address and the object that has it.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Hash, Debug)]
 pub struct Party {
     pub ip: IpAddr,
     pub port: u16,

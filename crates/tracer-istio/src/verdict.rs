@@ -291,7 +291,7 @@ codes! {
 pub type Causes = SmallVec<[Cause; 3]>;
 
 /// The result of a flow or of a simulated call.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Verdict {
     pub class: Class,
     /// `None` if the reason is uncertain.

@@ -7,15 +7,17 @@
 //! This module reads no clock, so the replay of a tape emits the same lines.
 
 use crate::fair::{FairStore, RecordOwner, Ticket};
+use crate::key_hasher::KeyHasherSeed;
 use crate::output::{FoldMember, OutputRecord};
-use std::collections::{BTreeMap, HashMap};
-use std::hash::{BuildHasher, Hash, Hasher, RandomState};
+use rustc_hash::FxHashMap;
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, Hash, Hasher};
 use std::mem;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
-use tracer_api::{Candidate, Client, GatewayVisit, PublicCode, Record, SentPayload, Server};
-use tracer_engine::record::{EvidenceKind, FlowOutcome, FlowRecord};
+use tracer_api::{PublicCode, Record};
+use tracer_engine::record::{EvidenceKind, FlowOutcome, FlowRecord, GatewayVisit, LegKind, Reporter};
 use tracer_istio::net::Ktime;
 
 /// The maximum number of folds, for all pods together.
@@ -37,9 +39,9 @@ pub struct RecordFolder {
     interval: Duration,
     /// The folds in the order in which they were opened, which is the order in which they are due.
     folds: FairStore<RecordOwner, Fold>,
-    by_call: HashMap<u64, Ticket>,
+    by_call: FxHashMap<u64, Ticket>,
     by_place: BTreeMap<FoldPlace, Ticket>,
-    hasher: RandomState,
+    hasher: KeyHasherSeed,
     opened_count: u64,
     now: Ktime,
     /// The time of the newest flow that was emitted.
@@ -67,9 +69,9 @@ impl RecordFolder {
         Self {
             interval,
             folds: FairStore::new(MAX_FOLDS),
-            by_call: HashMap::new(),
+            by_call: FxHashMap::default(),
             by_place: BTreeMap::new(),
-            hasher: RandomState::new(),
+            hasher: KeyHasherSeed::default(),
             opened_count: 0,
             now: Ktime(0),
             newest_emitted: Ktime(0),
@@ -79,17 +81,19 @@ impl RecordFolder {
 
     /// Takes a record, and appends the records that are now ready to `out`.
     pub fn take(&mut self, record: &Arc<OutputRecord>, out: &mut Vec<Arc<OutputRecord>>) {
-        let Some((flow, public)) = record.flow().zip(record.to_public()) else { return out.push(Arc::clone(record)) };
+        let Some(flow) = record.flow() else { return out.push(Arc::clone(record)) };
         self.now = self.now.max(flow.at);
-        if public.has_problem() {
-            self.close_failed_calls(&public, out);
-        } else if is_healthy(&public) && !record.is_kept_apart() {
-            let call = self.hash_call(&public);
-            match self.by_call.get(&call).copied() {
-                Some(ticket) if self.try_add(ticket, record, flow, out) => return,
-                None if self.folds.has_room(&record.owner()) => self.open(call, flow, out),
-                _ => {}
+        let can_fold = record.count_repeats() == 0 && is_usual(flow) && !record.is_kept_apart();
+        let call = can_fold.then(|| self.hash_call(flow));
+        // A fold shows that its call has no problem, which spares the public record.
+        if let Some(ticket) = call.and_then(|call| self.by_call.get(&call).copied()) {
+            if self.try_add(ticket, record, flow, out) {
+                return;
             }
+        } else if let Some(problem) = record.to_public().filter(Record::has_problem) {
+            self.close_failed_calls(&problem, out);
+        } else if let Some(call) = call.filter(|_| self.folds.has_room(&record.owner())) {
+            self.open(call, flow, out);
         }
         self.newest_emitted = self.newest_emitted.max(flow.at);
         out.push(Arc::clone(record));
@@ -195,45 +199,37 @@ impl RecordFolder {
         }
     }
 
-    /// Returns a hash of all that a reader concludes from. Flows with the same hash share a fold.
-    fn hash_call(&self, record: &Record) -> u64 {
-        let Record { reporter, client, server, class, reason, causes, security, basis, candidates, .. } = record;
-        let Record { ended_at, scope, seen_from, first_bytes, traffic, gateway, reads_dns, evidence, .. } = record;
+    /// Returns a hash of all that a reader concludes from, in a flow that [`is_usual`]. Flows with the same hash share a fold.
+    fn hash_call(&self, flow: &FlowRecord) -> u64 {
+        let FlowRecord { reporter, client, client_unconfirmed, server, verdict, ended_at, scope, .. } = flow;
+        let FlowRecord { seen_from, traffic, gateway, reads_dns, evidence, simulation, .. } = flow;
         let to = &mut self.hasher.build_hasher();
-        (reporter, class, reason, causes, security, basis, ended_at, scope, seen_from, traffic, reads_dns).hash(to);
-        let Client { ip, port: _, namespace, pod, pod_unknown, pod_gone, unconfirmed, workload, workload_kind, mesh } =
-            client;
-        (ip, namespace, pod, pod_unknown, pod_gone, unconfirmed, workload, workload_kind, mesh).hash(to);
-        let Server { ip, port, namespace, pod, pod_unknown, pod_gone, workload, workload_kind, service, mesh } = server;
-        (ip, port, namespace, pod, pod_unknown, pod_gone, workload, workload_kind, service, mesh).hash(to);
-        for Candidate { class, reason, cause } in candidates {
-            (class, reason, cause).hash(to);
+        (reporter, verdict, ended_at, scope, seen_from, traffic, reads_dns).hash(to);
+        (client.ip, &client.identity, client_unconfirmed, server).hash(to);
+        if let (Reporter::Source, [call]) = (reporter, &simulation.calls[..]) {
+            call.sends.hash(to);
         }
-        if let Some(SentPayload { send, host, sni, alpn, name_unseen }) = first_bytes {
-            (send, host, sni, alpn, name_unseen).hash(to);
+        if let Some(GatewayVisit { pod, host, other_hosts, status, unreadable, backends, .. }) = gateway.as_deref() {
+            (&pod.pod.namespace, &pod.workload.name, host, other_hosts, status, unreadable, backends).hash(to);
         }
-        if let Some(GatewayVisit { namespace, workload, host, other_hosts, status, unreadable, backends, .. }) =
-            gateway.as_deref()
-        {
-            (namespace, workload, host, other_hosts, status, unreadable, backends).hash(to);
-        }
-        for line in evidence.iter().filter(|line| CAVEATS.contains(&&*line.kind)) {
-            (&line.kind, (line.kind == EvidenceKind::Assumed.code()).then_some(&line.says)).hash(to);
+        for line in evidence.iter().filter(|line| CAVEATS.contains(&line.kind.code())) {
+            (line.kind, (line.kind == EvidenceKind::Assumed).then_some(&line.text)).hash(to);
         }
         // These two legs show a reader whether the server runs on another node.
-        let legs = ["upstream", "inbound"].map(|kind| record.legs.iter().any(|leg| leg.kind == kind));
-        (legs, record.bytes_received > 0, record.events_lost > 0).hash(to);
+        let legs = [LegKind::Upstream, LegKind::Inbound].map(|kind| flow.legs.iter().any(|leg| leg.kind == kind));
+        (legs, flow.bytes_received > 0, flow.events_lost > 0).hash(to);
         to.finish()
     }
 }
 
-/// Returns whether a record without a problem is the only one of one flow, and shows nothing unusual.
-fn is_healthy(record: &Record) -> bool {
-    let Record { repeated, failure, lookup, revises, syn_retransmits, drops, evidence, outcome, .. } = record;
-    let is_single_flow = repeated.is_none() && failure.is_none() && lookup.is_none() && revises.is_none();
+/// Returns whether a record is the only one of its flow, and has at most the problem that its verdict shows.
+fn is_usual(flow: &FlowRecord) -> bool {
+    let FlowRecord { failure, lookup, revises, symptom, syn_retransmits, drops, evidence, outcome, .. } = flow;
+    let is_single_flow = failure.is_none() && lookup.is_none() && revises.is_none();
     is_single_flow
+        && symptom.is_none()
         && *syn_retransmits == 0
-        && outcome != FlowOutcome::StillConnecting.code()
+        && *outcome != FlowOutcome::StillConnecting
         && drops.is_empty()
-        && evidence.iter().all(|line| line.kind != EvidenceKind::NoSuccess.code())
+        && evidence.iter().all(|line| line.kind != EvidenceKind::NoSuccess)
 }

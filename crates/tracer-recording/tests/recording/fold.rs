@@ -7,7 +7,7 @@ use tracer_api::{Line, Record};
 use tracer_engine::record::{EvidenceKind, EvidenceLine, FlowId, FlowRecord};
 use tracer_engine::socket::Handshake;
 use tracer_istio::net::Ktime;
-use tracer_istio::verdict::Class;
+use tracer_istio::verdict::{Class, Symptom, Verdict};
 use tracer_recording::fold::RecordFolder;
 use tracer_recording::output::OutputRecord;
 
@@ -117,6 +117,20 @@ fn passes_every_record_that_is_not_plainly_healthy() {
         test.take(vec![record.clone(); 3]);
         let lines: Vec<_> = test.emitted.iter().map(|record| record.line().clone()).collect();
         assert_eq!(lines, vec![output(record).line().clone(); 3]);
+    }
+}
+
+#[test]
+fn an_open_fold_takes_no_problem_of_its_call() {
+    let undetermined = Verdict { class: Class::Undetermined, reason: None, ..healthy().verdict };
+    for problem in [
+        FlowRecord { verdict: undetermined, ..flow(3, 5, 80) },
+        FlowRecord { symptom: Some(Symptom::AnswerNotHttp), ..flow(3, 5, 80) },
+    ] {
+        let mut test = TestFolder::new();
+        test.take([flow(1, 5, 80), flow(2, 5, 80), problem.clone(), problem]);
+        let problems: Vec<_> = test.emitted.iter().map(|record| parse(record).has_problem()).collect();
+        assert_eq!(problems, [false, false, true, true]);
     }
 }
 

@@ -32,7 +32,7 @@ const LIST_DELAY: u64 = 10_000_000_000;
 
 /// The owner of an address at a point in time, as records show it. Unlike `AddressOwner`, it does not borrow from the
 /// index.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Hash, Debug)]
 pub enum Attribution {
     Pod(PodIdentity),
     /// The last pod that had the address. The pod was deleted or has finished.
@@ -55,7 +55,7 @@ pub enum UnknownReason {
 }
 
 /// The identity of a pod.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Hash, Debug)]
 pub struct PodIdentity {
     pub pod: ObjectKey,
     pub workload: Workload,
