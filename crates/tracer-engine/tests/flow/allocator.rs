@@ -8,6 +8,8 @@ struct CountingAllocator;
 
 thread_local! {
     pub(crate) static ALLOCATED: Cell<u64> = const { Cell::new(0) };
+    /// The number of allocations, including those that grow a block.
+    pub(crate) static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
 }
 
 fn count_bytes(layout: Layout) -> u64 {
@@ -17,6 +19,7 @@ fn count_bytes(layout: Layout) -> u64 {
 // SAFETY: every call is forwarded unchanged to the system's allocator.
 unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        ALLOCATIONS.set(ALLOCATIONS.get() + 1);
         ALLOCATED.set(ALLOCATED.get().wrapping_add(count_bytes(layout)));
         // SAFETY: the caller's guarantees apply to the system's allocator too.
         unsafe { System.alloc(layout) }

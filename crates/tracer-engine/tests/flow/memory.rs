@@ -1,6 +1,6 @@
 //! Tests that the flows stay within their memory, and return it after a flood. The tests count the allocated bytes.
 
-use crate::allocator::ALLOCATED;
+use crate::allocator::{ALLOCATED, ALLOCATIONS};
 use crate::lab::{Cluster, Lab, flows};
 use crate::loads::{self, CLIENT, LOADS, PLAIN, error_answer, list_inputs, open_direct};
 use crate::wire::Sender;
@@ -74,6 +74,19 @@ fn no_load_takes_much_more_than_the_memory_for_flows() {
         // The cache of simulations and the table of drops have limits of their own.
         let (peak, _) = measure(load, 4 * MIB);
         assert!(peak < 8 * MIB, "{}: {peak} bytes", load.0);
+    }
+}
+
+#[test]
+fn a_connection_through_sidecars_needs_few_allocations() {
+    const FLOWS: usize = 1000;
+    for (load, most) in LOADS.into_iter().zip([26, 26]) {
+        let (cluster, inputs) = list_inputs(load, FLOWS);
+        let (mut engine, before) = (start_engine(&cluster, 256 * MIB), ALLOCATIONS.get());
+        inputs.into_iter().for_each(|input| engine.handle(input, &mut drop));
+        settle(&mut engine, &mut drop);
+        let each = (ALLOCATIONS.get() - before) / FLOWS as u64;
+        assert!(each <= most, "{}: {each}", load.0);
     }
 }
 
