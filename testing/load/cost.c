@@ -5,8 +5,9 @@
  *   dial          like close, but to an address that balancer.c must replace
  *   opaque, http  a request and its answer on one connection
  *
- * Each batch of ten repetitions prints two CPU times per repetition, in nanoseconds: for the work, and for a connection of unix
- * sockets. A tracer of TCP leaves the second alone, so it shows the machine's speed at that moment. */
+ * Each batch of ten repetitions prints three times per repetition, in nanoseconds: the CPU time for the work, that for a connection
+ * of unix sockets, and the work's time by the wall clock. A tracer of TCP leaves the second alone, so it shows the machine's speed
+ * at that moment. */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <fcntl.h>
@@ -79,13 +80,13 @@ int main(int argc, char **argv) {
     sched_setaffinity(0, sizeof cpus, &cpus);
     if (talks) open_pair(&tcp, pair);
     for (double end = nanoseconds(CLOCK_MONOTONIC) + atof(argv[2]) * 1e9; nanoseconds(CLOCK_MONOTONIC) < end;) {
-        double before = nanoseconds(CLOCK_THREAD_CPUTIME_ID);
+        double began = nanoseconds(CLOCK_MONOTONIC), before = nanoseconds(CLOCK_THREAD_CPUTIME_ID);
         for (int i = 0; i < BATCH; i++) {
             if (!talks) open_and_close(&tcp, resets);
             else pass(pair[0], pair[1], is_http ? REQUEST : "a short query"), pass(pair[1], pair[0], is_http ? ANSWER : "a short answer");
         }
-        double between = nanoseconds(CLOCK_THREAD_CPUTIME_ID);
+        double wall = nanoseconds(CLOCK_MONOTONIC) - began, between = nanoseconds(CLOCK_THREAD_CPUTIME_ID);
         for (int i = 0; i < BATCH; i++) open_and_close(&local, 0);
-        printf("%.0f %.0f\n", (between - before) / BATCH, (nanoseconds(CLOCK_THREAD_CPUTIME_ID) - between) / BATCH);
+        printf("%.0f %.0f %.0f\n", (between - before) / BATCH, (nanoseconds(CLOCK_THREAD_CPUTIME_ID) - between) / BATCH, wall / BATCH);
     }
 }

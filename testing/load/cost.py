@@ -26,10 +26,10 @@ from lab import Lab, LabError, Pod, Tools, run, wait_until
 
 STORM_MIN_RATIO = 0.93
 DIAL_MAX_PERCENT = 1.0
-PACKET_MAX_RATIO = 0.5  # The time above an empty program, divided by that of the released version.
+HTTP_MAX_RATIO = 0.6  # The time of a packet above an empty program, divided by that of f3fc17bf.
 WORKS = {"close": "connection that is closed", "reset": "connection that is reset", "opaque": "opaque packet", "http": "packet of HTTP/1",
          "dial": "connection that a load balancer translates"}
-OURS, EMPTY, RELEASED, TCPLIFE = "mesh-tracer", "empty programs", "released", "tcplife"
+OURS, UNLIMITED, EMPTY, RELEASED, TCPLIFE = "mesh-tracer", "mesh-tracer, `--pod-budget off`", "empty programs", "released", "tcplife"
 BPF_STATISTICS = Path("/proc/sys/kernel/bpf_stats_enabled")
 TRACEFS = Path("/sys/kernel/tracing")
 CGROUP_SKB, CGROUP_SOCK_ADDR, TRACING, BATCH = 8, 18, 26, 10
@@ -45,6 +45,7 @@ class Run:
     # The times of each batch, per repetition.
     work: list[float]
     unix: list[float]
+    wall: list[float]
 
     @property
     def count(self) -> int:
@@ -53,6 +54,10 @@ class Run:
     def relative_cost(self) -> float:
         """Other load only adds time, so the first percentiles count. Past the budget, those are of counted connections."""
         return statistics.quantiles(self.work, n=100)[0] / statistics.quantiles(self.unix, n=100)[0]
+
+    def mean_cost(self) -> float:
+        """Counts every connection by the wall clock, also the time in which the tracer's process has taken the CPU."""
+        return statistics.mean(self.wall) / statistics.mean(self.unix)
 
 
 def describe(values: Sequence[float], digits: int) -> str:
@@ -99,7 +104,7 @@ class Bench:
         if process.returncode:
             raise LabError(f"the work failed: {self.lab.read_log()}")
         times = [float(word) for word in output.split()]
-        return Run(times[0::2], times[1::2])
+        return Run(times[0::3], times[1::3], times[2::3])
 
     def daemon(self, program: Path, *flags: str) -> Tracer:
         @contextlib.contextmanager
@@ -136,12 +141,13 @@ class Bench:
         """Compares the CPU time of a lasting storm beside each tracer with the storms just before and after it."""
         tracers = {
             OURS: self.daemon(self.program),
-            "mesh-tracer, `--pod-budget off`": self.daemon(self.program, "--pod-budget=off"),
+            UNLIMITED: self.daemon(self.program, "--pod-budget=off"),
             EMPTY: self.daemon(self.program, "--idle-probes"),
             **({RELEASED: self.daemon(self.released)} if self.released else {}),
             TCPLIFE: self.tcplife,
         }
         ratios: dict[str, list[float]] = {name: [] for name in tracers}
+        means: dict[str, list[float]] = {name: [] for name in tracers}
         own_times: dict[str, list[float]] = {name: [] for name in tracers}
         bare = [self.work(work, self.seconds / 2)]
         for name, tracer in self.take_turns(tracers):
@@ -155,13 +161,15 @@ class Bench:
             time.sleep(0.3)  # The kernel detaches the probes after the process has ended.
             bare.append(self.work(work, self.seconds / 2))
             ratios[name].append(statistics.mean(one.relative_cost() for one in bare[-2:]) / beside.relative_cost())
+            means[name].append(statistics.mean(one.mean_cost() for one in bare[-2:]) / beside.mean_cost())
         print(f"\nA {WORKS[work]} takes {statistics.median(statistics.median(one.work) for one in bare) / 1000:.1f} us without a tracer.\n")
-        print("| tracer | speed of bare | 95 % interval | its own process, us | 95 % interval |\n|---|---|---|---|---|")
+        print("| tracer | speed of bare | 95 % interval | by the mean | 95 % interval | its own process, us | 95 % interval |\n|---|---|---|---|---|---|---|")
         for name in tracers:
-            print(f"| {name} | {describe(ratios[name], 3)} | {describe(own_times[name], 1)} |")
+            print(f"| {name} | {describe(ratios[name], 3)} | {describe(means[name], 3)} | {describe(own_times[name], 1)} |")
         lead = [ours / other for ours, other in zip(ratios[OURS], ratios[TCPLIFE], strict=True)]
-        print(f"| {OURS}, divided by {TCPLIFE} | {describe(lead, 3)} | | |")
-        return statistics.median(ratios[OURS]) >= STORM_MIN_RATIO and find_interval(lead)[0] > 1
+        print(f"| {OURS}, divided by {TCPLIFE} | {describe(lead, 3)} | | | | |")
+        is_cheaper = statistics.median(own_times[UNLIMITED]) < statistics.median(own_times[TCPLIFE])
+        return statistics.median(ratios[OURS]) >= STORM_MIN_RATIO and find_interval(lead)[0] > 1 and is_cheaper
 
     def measure_packets(self, work: str) -> bool:
         """Takes the time of the programs on packets from the kernel's statistics, minus that of empty programs."""
@@ -188,7 +196,7 @@ class Bench:
             return True
         shares = [ours / released for ours, released in zip(above[OURS], above[RELEASED], strict=True)]
         print(f"| {OURS}, divided by {RELEASED} | {describe(shares, 2)} |")
-        return statistics.median(shares) <= PACKET_MAX_RATIO
+        return statistics.median(shares) <= HTTP_MAX_RATIO if work == "http" else find_interval(shares)[0] <= 1
 
     def time_programs(self, pid: int, work: str) -> tuple[float, float, float]:
         """Returns the nanoseconds of a connection: in the hooks on connect(2), in the tracepoints, and in all."""

@@ -31,7 +31,9 @@ pub(crate) enum BenchTask {
     Load(BenchFlags),
     /// Measure the daemon's time for connections and failing requests, and its memory, beside a released version
     Failures(BenchFlags),
-    /// Measure the count and the cost of gRPC's errors through two real sidecars, beside a released version
+    /// Measure what requests through two real sidecars cost, beside a released version and the sidecars themselves
+    Mesh(BenchFlags),
+    /// Measure the count of gRPC's errors and the highest rate of calls through two real sidecars, beside a released version
     Grpc(BenchFlags),
     /// Measure what an ingress gateway with 5,000 requests a second costs the daemon
     Gateway(BenchFlags),
@@ -67,6 +69,7 @@ pub(crate) fn start_benchmark(workspace: &Workspace, task: &BenchTask) -> Result
         BenchTask::Kernel(flags) => ("kernel", flags, &[Part::MeshPrograms]),
         BenchTask::Load(flags) => ("load", flags, &Part::DEMO),
         BenchTask::Failures(flags) => ("failures", flags, &[Part::MeshPrograms]),
+        BenchTask::Mesh(flags) => ("mesh", flags, &Part::DEMO),
         BenchTask::Grpc(flags) => ("grpc", flags, &Part::DEMO),
         BenchTask::Gateway(flags) => ("gateway", flags, &[Part::MeshPrograms]),
         BenchTask::Ambient(flags) => ("ambient", flags, &[Part::Nginx, Part::Musl]),

@@ -62,3 +62,13 @@ pub(crate) fn read_cpu_time(pid: u32) -> Result<Duration> {
     }
     Ok(total)
 }
+
+/// Returns how often the threads of a process have slept and were woken.
+pub(crate) fn count_wakeups(pid: u32) -> Result<u64> {
+    let tasks = fs::read_dir(format!("/proc/{pid}/task")).context("the tracer has ended")?;
+    let of_thread = |task: fs::DirEntry| {
+        let status = fs::read_to_string(task.path().join("status")).ok()?;
+        status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse::<u64>().ok())
+    };
+    Ok(tasks.flatten().filter_map(of_thread).sum())
+}

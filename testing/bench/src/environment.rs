@@ -125,13 +125,14 @@ pub(crate) fn read_seconds(output: &Value, field: &str) -> Result<f64> {
 /// status.
 pub(crate) fn wait_until_settled(daemon: &Daemon) -> Result<Value> {
     let mut previous = Value::Null;
-    for _ in 0..50 {
+    for _ in 0..17 {
         let status = daemon.status()?;
         if status["events"] == previous {
             return Ok(status);
         }
         previous = status["events"].clone();
-        pause();
+        // The status gets its counts once a second.
+        (0..3).for_each(|_| pause());
     }
     anyhow::bail!("mesh-tracer still reads events 25 s after the workload has ended")
 }

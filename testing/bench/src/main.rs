@@ -17,7 +17,9 @@ mod gateway;
 mod grpc;
 mod kernel;
 mod load;
+mod mesh;
 mod report;
+mod running_mesh;
 mod versions;
 
 use std::path::PathBuf;
@@ -82,7 +84,9 @@ enum Benchmark {
     Load(load::LoadBenchArgs),
     /// Measure the daemon's time for connections and failing requests, and its memory, beside a released version
     Failures(versions::ComparisonArgs),
-    /// Measure the count and the cost of gRPC's errors through two real sidecars, beside a released version
+    /// Measure what requests through two real sidecars cost, beside a released version and the sidecars themselves
+    Mesh(mesh::MeshBenchArgs),
+    /// Measure the count of gRPC's errors and the highest rate of calls through two real sidecars, beside a released version
     Grpc(versions::ComparisonArgs),
     /// Measure what an ingress gateway with 5,000 requests a second costs the daemon
     Gateway(gateway::GatewayBenchArgs),
@@ -117,6 +121,7 @@ fn main() -> ExitCode {
         Benchmark::Pods(args) => engine::pods::run_pods_bench(&workspace, &args),
         Benchmark::Load(args) => load::run_script(&workspace, "run.py", &args),
         Benchmark::Failures(args) => failures::run_failure_bench(&workspace, &args),
+        Benchmark::Mesh(args) => mesh::run_mesh_bench(&workspace, &args),
         Benchmark::Grpc(args) => grpc::run_grpc_bench(&workspace, &args),
         Benchmark::Gateway(args) => gateway::run_gateway_bench(&workspace, &args),
         Benchmark::Ambient(args) => ambient::run_ambient_bench(&workspace, &args),

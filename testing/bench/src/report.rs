@@ -39,7 +39,7 @@ impl Figure {
         Self::new(a.iter().zip(b).map(|(a, b)| combine(*a, *b)))
     }
 
-    fn median(&self) -> f64 {
+    pub(crate) fn median(&self) -> f64 {
         let middle = self.values.len() / 2;
         match self.values.len() {
             0 => f64::NAN,

@@ -79,7 +79,7 @@ fn find_folder(program: &Path) -> Result<PathBuf> {
 }
 
 /// Returns one of the values of each round.
-fn column<const N: usize>(rounds: &[[f64; N]], index: usize) -> Vec<f64> {
+pub(crate) fn column<const N: usize>(rounds: &[[f64; N]], index: usize) -> Vec<f64> {
     rounds.iter().map(|values| values[index]).collect()
 }
 

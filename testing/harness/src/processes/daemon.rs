@@ -57,6 +57,11 @@ impl Daemon {
         &self.container.cgroups[0]
     }
 
+    /// Returns the bytes that count towards its memory limit, without the cache of files, which the kernel can take back.
+    pub fn read_charged_memory(&self) -> Result<u64> {
+        self.container.read_charged_memory()
+    }
+
     pub fn path(&self, name: &str) -> PathBuf {
         self.folder.join(name)
     }

@@ -45,6 +45,9 @@ pub struct GrpcArgs {
     /// Make this many calls, of which every hundredth fails
     #[arg(long)]
     calls: u32,
+    /// Let no call fail
+    #[arg(long)]
+    healthy: bool,
     /// Begin this many calls per second, in bursts of all streams [default: as many as possible]
     #[arg(long)]
     rate: Option<u32>,
@@ -93,7 +96,7 @@ impl GrpcArgs {
                     tokio::time::sleep(early).await;
                 }
             }
-            let wanted = if number % 100 == 99 { "13" } else { "0" };
+            let wanted = if number % 100 == 99 && !self.healthy { "13" } else { "0" };
             let request = Request::post(&uri).header(CONTENT_TYPE, GRPC).header("te", "trailers");
             let request = request.header(WANTED_STATUS, wanted).body(Full::from(EMPTY_MESSAGE))?;
             let body = sender.send_request(request).await?.into_body().collect().await?;

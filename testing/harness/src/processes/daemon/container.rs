@@ -57,6 +57,19 @@ impl Container {
         write(self.cgroups[0].join("memory.max"), &bytes)
     }
 
+    pub(super) fn read_charged_memory(&self) -> Result<u64> {
+        let (cgroup, usage, cache) = match self.cgroups.get(1) {
+            Some(version_1) => (version_1, "memory.usage_in_bytes", "cache "),
+            None => (&self.cgroups[0], "memory.current", "file "),
+        };
+        let read = |file: &str, key: &str| {
+            let text = fs::read_to_string(cgroup.join(file)).unwrap_or_default();
+            let bytes = text.lines().find_map(|line| line.strip_prefix(key)?.parse::<u64>().ok());
+            bytes.with_context(|| format!("cannot read {file} of {}", cgroup.display()))
+        };
+        Ok(read(usage, "")?.saturating_sub(read("memory.stat", cache)?))
+    }
+
     /// Returns a command that runs its further arguments in the container. Before that, `setup` runs in the container's
     /// mount namespace, with all privileges. The command's process stays outside, and passes the exit status on.
     pub(super) fn command(&self, settings: &ContainerSettings, setup: &str) -> Command {

@@ -18,6 +18,7 @@ use tracer_lab::apps::session::SessionArgs;
 use tracer_lab::cluster::{Cluster, ClusterOptions, NodeArgs, PodNetwork, REGISTRY_ADDRESS, RuncArgs};
 use tracer_lab::traffic::grpc::GrpcArgs;
 use tracer_lab::traffic::keep_alive::KeepAliveArgs;
+use tracer_lab::traffic::requests::RequestArgs;
 use tracer_lab::ztunnel::ZtunnelArgs;
 use tracer_lab::{PodExecArgs, traffic};
 
@@ -71,6 +72,8 @@ enum Command {
     KeepAlive(KeepAliveArgs),
     /// Make gRPC calls on one connection to an application of the lab, and print the time as JSON
     Grpc(GrpcArgs),
+    /// Send requests to an application of the lab at a steady rate, and print the time as JSON
+    Requests(RequestArgs),
     /// Run a Kubernetes cluster until Ctrl-C or SIGTERM, and print its kubeconfig when it is ready
     Cluster(ClusterArgs),
     /// Run the first process of a node
@@ -119,6 +122,7 @@ fn main() -> ExitCode {
         Command::PodSession(args) => args.run().map(|()| true),
         Command::KeepAlive(args) => args.run().map(|()| true),
         Command::Grpc(args) => args.run().map(|()| true),
+        Command::Requests(args) => args.run().map(|()| true),
         Command::PodZtunnel(args) => args.run().map(|()| true),
     };
     match done {
