@@ -257,6 +257,7 @@ def check_bystander(lab: Lab, settings: Settings) -> Result:
         events -= daemon.count_events("emitted", without="open") if daemon else 0
         beside = measure()
         if daemon:
+            time.sleep(1.1)  # The status gets its counts once a second.
             events += daemon.count_events("emitted", without="open")
             daemon.stop()
         time.sleep(0.3)  # The kernel detaches the probes after the process has ended.

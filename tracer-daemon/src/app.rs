@@ -4,8 +4,9 @@
 //! sinks. On shutdown, the sources of events and facts stop first, then the engine, then the sinks, so that nothing is
 //! lost.
 //!
-//! These parts have threads of their own: the engine, the watches of the API server, the journal, the failure journal,
-//! the tape, the writer of the inventory file, and the compression of exported records. All other parts are tokio tasks.
+//! These parts have threads of their own: the reader of the probes, the engine, the watches of the API server, the journal,
+//! the failure journal, the tape, the writer of the inventory file, and the compression of exported records. All other
+//! parts are tokio tasks.
 
 mod answers;
 mod cluster;
@@ -26,7 +27,7 @@ use crate::sink::otlp::{self, ExportCounts, ExportTasks};
 use cluster::{ClusterForwarder, ConnectResult, FactDemands, FileFactsForwarder, ToCluster, event_queue};
 use engine::{EngineMessage, EngineThread, RecordSinks};
 use lag::LagWatch;
-use probes::ProbeForwarder;
+use probes::{ProbeForwarder, ProbeThread};
 use scope::ScopeUpdater;
 use status::DaemonStatus;
 use std::io;
@@ -43,7 +44,7 @@ use tracer_istio::net::Ktime;
 use tracer_kube::event::EventWriter;
 use tracer_kube::watch::{ApiTarget, ClusterWatch};
 use tracer_objects::ClusterChange;
-use tracer_probes::{ConntrackWatch, ProbeError, Probes};
+use tracer_probes::{ConntrackWatch, ProbeError};
 use tracer_program::exit::CommandError;
 use tracer_program::http_listener::HttpListener;
 use tracer_recording::inventory::file::{InventoryError, InventoryWriter};
@@ -68,6 +69,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Daemon {
     publishing: Task<()>,
     probes: Task<Result<(), ProbeError>>,
+    probe_thread: ProbeThread,
     facts: FactsTask,
     /// The result of the first attempt to connect to the API server. `None` if the facts come from files, or if
     /// `wait_for_error` has already taken it.
@@ -201,7 +203,8 @@ impl Daemon {
             FactsConfig::Cluster { target, watch } => OpenedFacts::Cluster(target, *watch),
         };
         let mut scope = ScopeUpdater::new(&scope, origin.node.clone(), &facts.initial(), &mut probes);
-        let mut probes = Probes::load(&probes).map_err(CommandError::unavailable)?;
+        let probe_thread = ProbeThread::start().map_err(CommandError::unavailable)?;
+        let mut probes = probe_thread.load(&probes).map_err(CommandError::unavailable)?;
         let engine = EngineConfig {
             attached: Some(clock::ktime()),
             first_bytes: probes.reads_first_bytes(),
@@ -304,7 +307,8 @@ impl Daemon {
             ProbeForwarder::new(probes, ConntrackWatch::new(conntrack_stats), to_engine, Arc::clone(&status), catch_up);
         Ok(Self {
             publishing: tokio::spawn(publish_when_ready(Arc::downgrade(socket.file()), ready)),
-            probes: tokio::spawn(probes.run(stop.clone())),
+            probes: probe_thread.runtime.spawn(probes.run(stop.clone())),
+            probe_thread,
             facts,
             connected,
             engine,
@@ -354,6 +358,7 @@ impl Daemon {
         let Self {
             publishing,
             probes,
+            probe_thread,
             facts,
             connected: _,
             engine,
@@ -377,6 +382,7 @@ impl Daemon {
                 }),
             );
         }
+        drop(probe_thread);
         match facts {
             FactsTask::Files(task) => log_panic("facts", task.await),
             FactsTask::Cluster(thread) => join_thread("cluster", thread).await,

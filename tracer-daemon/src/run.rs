@@ -12,7 +12,7 @@ use tracer_program::exit::CommandError;
 use tracer_system::{memory, process};
 use tracing::{info, warn};
 
-/// The number of threads that read kernel events and answer requests. The documentation of the module `app` lists the
+/// The number of threads that answer requests. The documentation of the module `app` lists the
 /// parts that have threads of their own.
 const WORKER_THREADS: usize = 2;
 

@@ -66,6 +66,22 @@ extern "C" fn take_step<S: Step>(
     unsafe { (&raw const result).read_volatile() & 1 }
 }
 
+/// The result of a step after which `take_four` goes on.
+pub const AGAIN: u32 = 0;
+
+/// Takes up to four steps without a loop, which the verifier of Linux 6.1 may refuse, and without a call, which is slow.
+#[inline(always)]
+pub fn take_four(mut step: impl FnMut() -> u32) -> u32 {
+    let mut last = step();
+    if last == AGAIN {
+        last = step();
+    }
+    if last == AGAIN {
+        last = step();
+    }
+    if last == AGAIN { step() } else { last }
+}
+
 #[inline(always)]
 pub fn to_ticks(nanoseconds: u64) -> u32 {
     (nanoseconds >> TICK_SHIFT) as u32 | 1
@@ -94,6 +110,11 @@ impl Payload<'_> {
     pub fn emits_answers(&self) -> bool {
         let info = &self.socket.info;
         self.direction != direction::SENT || !(is_loopback(&info.local) || is_loopback(&info.remote))
+    }
+
+    #[inline(always)]
+    pub fn hash_socket(&self) -> u64 {
+        self.socket.cookie.wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
 
     /// Reads up to 16 bytes that begin `at` bytes into the payload. A position just below 0 is in the TCP header.

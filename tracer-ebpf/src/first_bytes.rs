@@ -69,7 +69,7 @@ fn follow_usual(ctx: &SkBuffContext, direction: u32) -> bool {
     if dns::has_ports(direction, (segment.source_port, segment.destination_port)) {
         return false;
     }
-    let Some(socket) = live_sockets::find_in_array(packet_cookie(ctx)) else { return false };
+    let Some(socket) = live_sockets::find(packet_cookie(ctx)) else { return false };
     let (index, dialogue) = ((direction & 1) as usize, &socket.dialogue);
     if socket.opened == 0 || direction == direction::SENT && dialogue.wire_ports != segment.ports() {
         return false;
@@ -220,6 +220,10 @@ fn note_reset(ctx: &SkBuffContext, state: i32, direction: u32) {
     }
     let cookie = packet_cookie(ctx);
     if let Some(socket) = live_sockets::find(cookie) {
+        // Without its opening, the reset of an open socket would look like a refusal.
+        if direction == direction::RECEIVED && socket.is_opening() {
+            recover_connect(ctx, socket, TriggerPacket::Received);
+        }
         *if direction == direction::SENT { &mut socket.reset_sent } else { &mut socket.reset_received } = 1;
         socket.closed_at = ring::now();
     }

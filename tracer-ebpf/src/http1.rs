@@ -9,7 +9,8 @@ use tracer_common::dialogue::answer_part::{
 use tracer_common::dialogue::{AnswerBody, UNKNOWN_TICKS, protocol};
 
 use crate::answers::{DONE, MORE, Payload, Step, open_requests, ticks_since};
-use crate::http1_head::{self, is_content_length, is_transfer_encoding, parse_status, spread};
+use crate::http1_head::{self, SuccessHead, is_content_length, is_transfer_encoding, parse_status, spread};
+use crate::last_sent::read_once;
 use crate::live_sockets::TrackedSocket;
 use crate::packet::{PayloadSpan, is_method};
 use crate::{late_http2, waits};
@@ -36,18 +37,17 @@ pub fn follow_usual(payload: &mut Payload<'_>, is_in_order: bool) -> bool {
         } else if !is_in_order || !is_usual || waits::is_long(ticks_since(reader.asked_at, payload.now)) {
             return false;
         }
-        let head = http1_head::read_success(payload.ctx.skb.skb, payload.socket, offset, length);
-        if head == 0 {
-            return false;
-        }
+        let read = |own: &mut Payload<'_>| http1_head::read_success(own.ctx.skb.skb, own.socket.cookie, offset, length);
+        let Some(head) = SuccessHead::unpack(read_once(payload, read)) else { return false };
         let emits_answers = payload.emits_answers();
         let TrackedSocket { dialogue, reader, .. } = &mut *payload.socket;
         (dialogue.answers, dialogue.has_answered) = (dialogue.answers.wrapping_add(1), 1);
-        reader.next_frame[0] = sequence.wrapping_add(head);
-        if !emits_answers || dialogue.answer_part == NONE {
-            (dialogue.answer_part, dialogue.body_left) = (NONE, 0);
+        reader.next_frame[0] = sequence.wrapping_add(head.length);
+        if !emits_answers || head.next_part == NONE {
+            dialogue.body_left = 0;
             return true;
         }
+        (dialogue.answer_part, dialogue.body_left) = (head.next_part, head.body);
     }
     let at = position(payload);
     if payload.socket.dialogue.answer_part == BODY && at < length {
@@ -83,7 +83,7 @@ pub fn follow(payload: &mut Payload<'_>, is_in_order: bool) {
 
 #[inline(always)]
 fn note_request(payload: &mut Payload<'_>, is_in_order: bool) {
-    let Some(start) = payload.read(0, 4).map(|[word, _]| word as u32) else { return };
+    let start = read_once(payload, |own| own.read(0, 4).map_or(0, |[word, _]| word)) as u32;
     if !is_in_order || !is_method(start) {
         return;
     }

@@ -6,14 +6,14 @@ use aya_ebpf::maps::PerCpuArray;
 use aya_ebpf::programs::SkBuffContext;
 use tracer_common::dialogue::answer_part::{BODY, CHUNK_SIZE, NONE, STATUS};
 
-use crate::live_sockets::{TrackedSocket, argument};
+use crate::answers::{AGAIN, take_four};
 use crate::packet::PayloadSpan;
 
 /// A longer head, or one with more than about 12 lines, is left to the module `http1`.
 const MAX_HEAD: usize = 512;
 const MAX_DIGITS: u32 = 10;
 
-const MORE: u32 = 0;
+const MORE: u32 = AGAIN;
 const END: u32 = 1;
 const UNUSUAL: u32 = 2;
 
@@ -34,6 +34,29 @@ struct HeadCopy {
 
 #[map]
 static HEADS: PerCpuArray<HeadCopy> = PerCpuArray::with_max_entries(1, 0);
+
+/// What the head of a success shows of its response.
+#[derive(Clone, Copy)]
+pub struct SuccessHead {
+    pub length: u32,
+    /// A value of `answer_part`.
+    pub next_part: u8,
+    /// The length of the body.
+    pub body: u64,
+}
+
+impl SuccessHead {
+    /// `MAX_HEAD` fits into 16 bits, and `MAX_DIGITS` into 40.
+    #[inline(always)]
+    fn pack(self) -> u64 {
+        self.body << 24 | u64::from(self.next_part) << 16 | u64::from(self.length)
+    }
+
+    #[inline(always)]
+    pub fn unpack(word: u64) -> Option<Self> {
+        (word != 0).then_some(Self { length: (word as u16).into(), next_part: (word >> 16) as u8, body: word >> 24 })
+    }
+}
 
 /// Returns a word that has this byte eight times.
 pub const fn spread(byte: u8) -> u64 {
@@ -62,16 +85,16 @@ pub fn is_transfer_encoding([first, second]: [u64; 2]) -> bool {
     first | spread(0x20) == word(*b"transfer") && second | spread(0x20) == word(*b"-encodin")
 }
 
-/// Reads the head of a response that has a body and is no error, at the start of a payload. Sets the socket's next part and
-/// the length of its body, and returns the length of the head. Returns 0 and changes nothing for any other payload.
+/// Reads the head of a response that has a body and is no error, at the start of a payload. Returns the packed
+/// `SuccessHead`, or 0 for any other payload.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub extern "C" fn read_success(packet: *mut __sk_buff, socket: *mut TrackedSocket, offset: u32, length: u32) -> u32 {
-    let (Some(socket), Some(copy)) = (argument(socket), HEADS.get_ptr_mut(0)) else { return 0 };
+pub extern "C" fn read_success(packet: *mut __sk_buff, cookie: u64, offset: u32, length: u32) -> u64 {
+    let Some(copy) = HEADS.get_ptr_mut(0) else { return 0 };
     // SAFETY: `copy` is an entry of a map. Each access is volatile, and the cookie shows at the end whether another run
     // has written to it.
     unsafe {
-        (&raw mut (*copy).cookie).write_volatile(socket.cookie);
+        (&raw mut (*copy).cookie).write_volatile(cookie);
         (&raw mut (*copy).length_at).write_volatile(0);
         (&raw mut (*copy).is_chunked).write_volatile(0);
         let span = PayloadSpan { sequence: 0, offset, length };
@@ -83,10 +106,10 @@ pub extern "C" fn read_success(packet: *mut __sk_buff, socket: *mut TrackedSocke
         }
         (&raw mut (*copy).length).write_volatile(length);
         (&raw mut (*copy).at).write_volatile(12);
-        if repeat(
+        if take_four(
             #[inline(always)]
             || {
-                repeat(
+                take_four(
                     #[inline(always)]
                     || read_head_line(copy),
                 )
@@ -95,7 +118,7 @@ pub extern "C" fn read_success(packet: *mut __sk_buff, socket: *mut TrackedSocke
         {
             return 0;
         }
-        let (part, left) = match (&raw const (*copy).length_at).read_volatile() {
+        let (next_part, body) = match (&raw const (*copy).length_at).read_volatile() {
             _ if (&raw const (*copy).is_chunked).read_volatile() != 0 => (CHUNK_SIZE, 0),
             0 => (NONE, 0),
             at => match read_length(copy, at) {
@@ -104,12 +127,11 @@ pub extern "C" fn read_success(packet: *mut __sk_buff, socket: *mut TrackedSocke
                 None => return 0,
             },
         };
-        let end = (&raw const (*copy).at).read_volatile() + 2;
-        if (&raw const (*copy).cookie).read_volatile() != socket.cookie {
+        let length = (&raw const (*copy).at).read_volatile() + 2;
+        if (&raw const (*copy).cookie).read_volatile() != cookie {
             return 0;
         }
-        (socket.dialogue.answer_part, socket.dialogue.body_left) = (part, left);
-        end
+        SuccessHead { length, next_part, body }.pack()
     }
 }
 
@@ -125,19 +147,6 @@ unsafe fn read_at<const N: usize>(copy: *const HeadCopy, at: u32) -> [u64; N] {
         let words = (&raw const (*copy).words).cast::<u8>().add(at).cast::<u64>();
         core::array::from_fn(|index| words.add(index).read_volatile())
     }
-}
-
-/// Takes up to four steps without a loop, which the verifier of Linux 6.1 may refuse, and without a call, which is slow.
-#[inline(always)]
-fn repeat(step: impl Fn() -> u32) -> u32 {
-    let mut last = step();
-    if last == MORE {
-        last = step();
-    }
-    if last == MORE {
-        last = step();
-    }
-    if last == MORE { step() } else { last }
 }
 
 /// Moves to the next line, or by 32 bytes, and notes the headers that frame the body. Returns `MORE`, `END` at the empty

@@ -6,19 +6,19 @@
 use core::mem::MaybeUninit;
 
 use aya_ebpf::bindings::__sk_buff;
-use aya_ebpf::macros::map;
-use aya_ebpf::maps::Array;
 use aya_ebpf::programs::SkBuffContext;
+use tracer_common::MAX_FIRST_BYTES;
 use tracer_common::dialogue::frame::{
     CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PING, PUSH_PROMISE, REFUSAL, REST, RST_STREAM,
     SETTINGS, WINDOW_UPDATE,
 };
 use tracer_common::dialogue::{AnswerBody, UNKNOWN_TICKS, answer_state};
-use tracer_common::{ASSIGNED_COOKIE, MAX_FIRST_BYTES};
 
-use crate::answers::{Payload, SHORT_ANSWER, Step, excess, open_requests, ticks_since};
+use crate::answers::{AGAIN, Payload, SHORT_ANSWER, Step, excess, open_requests, take_four};
 use crate::http2_frame::{FRAME_HEADER, Frame};
-use crate::live_sockets::{self, TrackedSocket, argument};
+use crate::http2_streams::{ASKED, BEGUN, EPOCH, Stream};
+use crate::http2_window::{Window, read_constant_block};
+use crate::live_sockets::{TrackedSocket, argument};
 use crate::packet::PayloadSpan;
 use crate::{missed_frames, ring, waits};
 
@@ -28,135 +28,6 @@ const STATUS_OK: u8 = 0x88;
 /// A message of gRPC begins with a flag and four bytes of length.
 pub const MESSAGE_PREFIX: u32 = 5;
 const ENHANCE_YOUR_CALM: u32 = 11;
-
-/// The recent streams, by a hash of their socket and number. An entry has a tag, the bits below, and
-/// in its lower half the start time, which becomes 0 when the stream ends. A stream without an entry has an unknown state.
-#[map]
-static STREAMS: Array<Slot> = Array::with_max_entries(STREAM_SLOTS, 0);
-const STREAM_SLOTS: u32 = 1 << 16;
-const TAG_SHIFT: u32 = 36;
-/// The response has begun its first message.
-const MESSAGE: u64 = 1 << 35;
-/// The index of the epoch in which the request became complete.
-const EPOCH: u64 = 1 << 34;
-/// The request is complete.
-const ASKED: u64 = 1 << 33;
-/// The response has begun.
-const BEGUN: u64 = 1 << 32;
-/// An open stream that does not wait keeps its slot for this many ticks, even if its connection closes.
-const PROTECTED: u32 = 120_000;
-
-#[repr(C)]
-struct Slot {
-    entry: u64,
-    /// The key of the stream's socket in `live_sockets`: its cookie, or its address if the probes assigned the cookie.
-    /// Only a stream that waits needs it. With `MESSAGE`, this is the size of the first message minus all DATA so far.
-    owner: u64,
-}
-
-/// The slot of a stream in `STREAMS`.
-struct Stream {
-    slot: *mut Slot,
-    tag: u64,
-    entry: u64,
-}
-
-impl Stream {
-    /// The streams of one socket get consecutive slots.
-    #[inline(always)]
-    fn find(payload: &Payload<'_>, number: u32) -> Option<Self> {
-        let hash = payload.socket.cookie.wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let slot = STREAMS.get_ptr_mut(((hash >> 48) as u32).wrapping_add(number >> 1) & (STREAM_SLOTS - 1))?;
-        // SAFETY: an aligned word of a map.
-        Some(Self {
-            slot,
-            tag: u64::from(hash as u32 ^ number) << TAG_SHIFT,
-            entry: unsafe { (&raw const (*slot).entry).read_volatile() },
-        })
-    }
-
-    #[inline(always)]
-    fn is_known(&self) -> bool {
-        (self.entry ^ self.tag) >> TAG_SHIFT == 0
-    }
-
-    #[inline(always)]
-    fn has_ended(&self, payload: &Payload<'_>, number: u32) -> bool {
-        if self.is_known() { self.entry as u32 == 0 } else { payload.socket.reader.last_ended == number }
-    }
-
-    /// Returns whether the client has sent its whole request, and has heard nothing of it.
-    #[inline(always)]
-    fn is_waiting(&self) -> bool {
-        self.is_known() && self.entry & (ASKED | BEGUN) == ASKED
-    }
-
-    #[inline(always)]
-    fn epoch(&self) -> usize {
-        ((self.entry / EPOCH) & 1) as usize
-    }
-
-    #[inline(always)]
-    fn age(&self, now: u32) -> u32 {
-        if self.is_known() { ticks_since(self.entry as u32, now) } else { UNKNOWN_TICKS }
-    }
-
-    #[inline(always)]
-    fn write(&self, entry: u64) {
-        // SAFETY: an aligned word of a map.
-        unsafe { (&raw mut (*self.slot).entry).write_volatile(entry) };
-    }
-
-    /// Gives the slot to a new stream, unless its last stream needs it. Without its slot, a stream that waits would count
-    /// as waiting even after its answer.
-    #[inline(always)]
-    fn claim(&mut self, socket: &TrackedSocket, now: u32) {
-        // SAFETY: an aligned word of a map.
-        let (owner, began) = (unsafe { &mut (*self.slot).owner }, self.entry as u32);
-        let is_free = if self.entry & (ASKED | BEGUN) == ASKED {
-            count_waiting_streams(*owner) == 0
-        } else {
-            began == 0 || ticks_since(began, now) > PROTECTED
-        };
-        if is_free {
-            *owner = if socket.cookie & ASSIGNED_COOKIE == 0 { socket.cookie } else { socket.address };
-            self.entry = self.tag | u64::from(now);
-            self.write(self.entry);
-        }
-    }
-
-    /// Counts a DATA frame of the response. `size` is that of the message, if one begins with this frame.
-    #[inline(always)]
-    fn note_data(&self, length: u32, size: u32) {
-        if self.is_known() && self.entry & BEGUN != 0 {
-            // SAFETY: an aligned word of a map.
-            let left = unsafe { &mut (*self.slot).owner };
-            let before = if self.entry & MESSAGE == 0 { u64::from(size) } else { *left };
-            *left = before.wrapping_sub(length.into());
-            self.write(self.entry | MESSAGE);
-        }
-    }
-
-    #[inline(always)]
-    fn has_one_message(&self) -> bool {
-        // SAFETY: an aligned word of a map.
-        self.entry & (ASKED | MESSAGE) == ASKED | MESSAGE && unsafe { (*self.slot).owner } == 0
-    }
-
-    #[inline(always)]
-    fn end(&self, payload: &mut Payload<'_>, number: u32) {
-        payload.socket.reader.last_ended = number;
-        if self.is_known() {
-            self.write(self.tag);
-        }
-    }
-}
-
-#[inline(always)]
-fn count_waiting_streams(owner: u64) -> u16 {
-    let socket = live_sockets::find(owner).or_else(|| live_sockets::find_older(owner));
-    socket.map_or(0, |socket| waits::count_streams(&socket.reader))
-}
 
 #[inline(always)]
 fn index(payload: &Payload<'_>) -> usize {
@@ -243,7 +114,14 @@ impl Step for NextFrame {
             piece.assume_init_mut()
         };
         piece.segment = payload.segment;
-        let found = read_http2(payload.ctx.skb.skb, payload.socket, piece, payload.direction, payload.now);
+        // A step costs as much as a frame, so it takes the frames of a whole call.
+        let found = take_four(
+            #[inline(always)]
+            || match read_http2(payload.ctx.skb.skb, payload.socket, piece, payload.direction, payload.now) {
+                HEAD => check_head(payload.ctx.skb.skb, payload.socket, piece),
+                found => found,
+            },
+        );
         if found == PIECE {
             let is_emitted = emit_http2(payload.ctx.skb.skb, payload.socket, piece);
             finish_piece(payload.ctx.skb.skb, payload.socket, piece, is_emitted);
@@ -264,13 +142,16 @@ struct FramePiece {
 }
 
 /// The results of `read_next`.
-const NOTHING: u32 = 0;
-const FRAME: u32 = 1;
+const NOTHING: u32 = 1;
+/// A frame was read, or must be read again.
+const FRAME: u32 = AGAIN;
 const PIECE: u32 = 2;
 /// The client has cancelled a stream that waited. Of the piece, only `body.waited` is set.
 const GIVEN_UP: u32 = 3;
+/// A piece that is the whole head of a response, which the daemon may not need.
+const HEAD: u32 = 4;
 
-/// This function and the next three are global, so that the verifier checks them once and outside of the loop
+/// This function and the next four are global, so that the verifier checks them once and outside of the loop
 /// (`docs/kernel.md#later-packets`). As one function, they would need too much of the stack.
 #[unsafe(no_mangle)]
 #[inline(never)]
@@ -284,6 +165,16 @@ extern "C" fn read_http2(
     let (Some(socket), Some(piece)) = (argument(socket), argument(piece)) else { return NOTHING };
     let (ctx, segment) = (SkBuffContext::new(packet), piece.segment);
     read_next(&mut Payload { ctx, socket, segment, direction, now, begins_turn: false }, piece)
+}
+
+/// Skips a head with the status 200 that leaves HPACK's table as it is, as most heads of a busy connection do.
+#[unsafe(no_mangle)]
+#[inline(never)]
+extern "C" fn check_head(packet: *mut __sk_buff, socket: *mut TrackedSocket, piece: *mut FramePiece) -> u32 {
+    let (Some(socket), Some(piece)) = (argument(socket), argument(piece)) else { return NOTHING };
+    let (ctx, segment, direction) = (SkBuffContext::new(packet), piece.segment, piece.body.direction);
+    let payload = Payload { ctx, socket, segment, direction, now: 0, begins_turn: false };
+    if read_constant_block(&payload, piece.start, piece.body.frame_left) == Some(STATUS_OK) { FRAME } else { PIECE }
 }
 
 #[unsafe(no_mangle)]
@@ -316,7 +207,7 @@ extern "C" fn finish_piece(
     let is_block = body.frame_kind == HEADERS && body.frame_flags & !END_STREAM == END_HEADERS;
     if is_emitted != 0 {
         missed_frames::note_emitted_piece(payload.socket, body.state, is_block && body.frame_flags == END_HEADERS);
-    } else if is_block && read_references(&payload, *start, body.frame_left).is_some() {
+    } else if is_block && read_constant_block(&payload, *start, body.frame_left).is_some() {
         // This block is counted, and the daemon's table is still right.
         return 0;
     } else {
@@ -350,7 +241,13 @@ fn read_next(payload: &mut Payload<'_>, piece: &mut FramePiece) -> u32 {
         if start > length {
             return NOTHING;
         }
-        let Some(frame) = read_frame(payload, at) else { return NOTHING };
+        let Some(window) = Window::open(payload, at) else { return NOTHING };
+        let (frame, message) = read_frame(payload, &window, at);
+        if !window.is_intact() {
+            return FRAME;
+        } else if !fits_connection(payload, frame) {
+            return NOTHING;
+        }
         let index = index(payload);
         payload.socket.reader.has_lost_frames[index] = 0;
         payload.socket.reader.next_frame[index] = payload.segment.sequence.wrapping_add(start + frame.length);
@@ -363,18 +260,21 @@ fn read_next(payload: &mut Payload<'_>, piece: &mut FramePiece) -> u32 {
             return FRAME;
         }
         missed_frames::end_hole(payload.socket, payload.segment.sequence.wrapping_add(at));
-        let Some(body) = note_server_frame(payload, frame, start) else { return FRAME };
+        let Some(body) = note_server_frame(payload, frame, start, message) else { return FRAME };
         (start, body)
     };
     piece.body.serial = payload.socket.reader.serial;
     piece.body.state |= missed_frames::describe(payload.socket);
-    PIECE
+    let is_head = piece.body.frame_kind == HEADERS && piece.body.frame_flags == END_HEADERS;
+    if is_head && !missed_frames::needs_head(payload.socket) { HEAD } else { PIECE }
 }
 
 /// Reads the error code of a client's RST_STREAM. The event counts as a part of the answer, so it has that direction.
 #[inline(always)]
 fn find_refusal(payload: &mut Payload<'_>, piece: &mut FramePiece, start: u32) -> u32 {
     payload.direction ^= 1;
+    // SAFETY: the body consists of integers, and is aligned to words in a piece.
+    unsafe { ring::clear_words(&raw mut piece.body, 0) };
     (piece.body.direction, piece.body.frame_kind, piece.body.waited) = (payload.direction, REFUSAL, UNKNOWN_TICKS);
     let is_refusal = payload.read(start, 4).is_some_and(|[word, _]| u32::from_be(word as u32) == ENHANCE_YOUR_CALM);
     if is_refusal && payload.emits_answers() { PIECE } else { FRAME }
@@ -396,22 +296,27 @@ fn emit_piece(payload: &mut Payload<'_>, body: &AnswerBody, start: u32) -> bool 
     payload.emit(body, start, length)
 }
 
-/// Reads a frame header. If the frames' boundaries were lost, only a header that fits the connection well counts.
+/// Returns a frame's header, and the size of the message of gRPC that would begin after it, or 0.
 #[inline(always)]
-fn read_frame(payload: &Payload<'_>, at: u32) -> Option<Frame> {
-    /// How far a stream's number may be from the latest known one.
-    const NEAR: u32 = 4096;
-    let reader = &payload.socket.reader;
-    let [start, last] = payload.read(at, FRAME_HEADER)?;
-    let (mut word, last) = (u64::from_be(start), last as u8);
+fn read_frame(payload: &Payload<'_>, window: &Window, at: u32) -> (Frame, u32) {
+    let (mut word, next) = (u64::from_be(window.read(0)), window.read(8));
     if (at as i32) < 0 {
         let bits = 8 * at.wrapping_neg();
         let rest = (u64::MAX >> 1).wrapping_shr(bits - 1);
-        word = reader.split_header[index(payload)].wrapping_shl(64 - bits) | word & rest;
+        word = payload.socket.reader.split_header[index(payload)].wrapping_shl(64 - bits) | word & rest;
     }
-    let frame @ Frame { kind, stream, .. } = Frame::parse(word, last);
+    let message = u32::from_be((next >> 16) as u32).wrapping_add(MESSAGE_PREFIX);
+    (Frame::parse(word, next as u8), if window.has(FRAME_HEADER + MESSAGE_PREFIX) { message } else { 0 })
+}
+
+/// If the frames' boundaries were lost, only a header that fits the connection well counts.
+#[inline(always)]
+fn fits_connection(payload: &Payload<'_>, frame @ Frame { kind, stream, .. }: Frame) -> bool {
+    /// How far a stream's number may be from the latest known one.
+    const NEAR: u32 = 4096;
+    let reader = &payload.socket.reader;
     if reader.has_lost_frames[index(payload)] == 0 {
-        return (stream >> 31 == 0).then_some(frame);
+        return stream >> 31 == 0;
     }
     let is_near = reader.last_stream == 0 || stream.wrapping_sub(reader.last_stream).wrapping_add(NEAR) < 2 * NEAR;
     let fits = match kind {
@@ -420,7 +325,7 @@ fn read_frame(payload: &Payload<'_>, at: u32) -> Option<Frame> {
         WINDOW_UPDATE => frame.length == 4,
         _ => false,
     };
-    (frame.length >> 16 == 0 && fits).then_some(frame)
+    frame.length >> 16 == 0 && fits
 }
 
 #[inline(always)]
@@ -473,15 +378,12 @@ fn note_cancel(payload: &mut Payload<'_>, number: u32) -> Option<u32> {
 
 /// Returns the event for the frame, if the daemon needs it. `start` is the position after its header.
 #[inline(always)]
-fn note_server_frame(payload: &mut Payload<'_>, frame: Frame, start: u32) -> Option<AnswerBody> {
+fn note_server_frame(payload: &mut Payload<'_>, frame: Frame, start: u32, message: u32) -> Option<AnswerBody> {
     let Frame { length, kind, flags, stream } = frame;
     let ends = kind == RST_STREAM || kind <= HEADERS && flags & END_STREAM != 0;
     if !ends && !matches!(kind, HEADERS | CONTINUATION | PUSH_PROMISE | GOAWAY) {
         if kind == DATA && length != 0 {
-            let size = payload
-                .read(start + 1, 4)
-                .map_or(0, |[word, _]| u32::from_be(word as u32).wrapping_add(MESSAGE_PREFIX));
-            Stream::find(payload, stream)?.note_data(length, size);
+            Stream::find(payload, stream)?.note_data(length, message);
         }
         return None;
     }
@@ -498,7 +400,7 @@ fn note_server_frame(payload: &mut Payload<'_>, frame: Frame, start: u32) -> Opt
     let is_needed = match kind {
         DATA => false,
         RST_STREAM => body.state & answer_state::ENDED == 0,
-        _ => missed_frames::needs_head(payload.socket) || !is_plain_success(payload, frame, start),
+        _ => true,
     };
     (is_needed && payload.emits_answers()).then_some(body)
 }
@@ -550,29 +452,4 @@ fn note_goaway(payload: &mut Payload<'_>, start: u32) {
     socket.dialogue.answers = socket.dialogue.answers.wrapping_add(ended);
     socket.dialogue.has_answered = 1;
     socket.reader.is_ending = 1;
-}
-
-/// Returns whether the frame begins a response with the status 200, and has only references. Most heads of a busy
-/// connection are like that.
-#[inline(always)]
-fn is_plain_success(payload: &Payload<'_>, frame: Frame, start: u32) -> bool {
-    frame.kind == HEADERS
-        && frame.flags == END_HEADERS
-        && read_references(payload, start, frame.length) == Some(STATUS_OK)
-}
-
-/// Returns the first byte of a header block that consists of up to 16 references of one byte. Such a block leaves HPACK's
-/// table as it is.
-#[inline(always)]
-fn read_references(payload: &Payload<'_>, start: u32, length: u32) -> Option<u8> {
-    const REFERENCES: u64 = u64::from_ne_bytes([0x80; 8]);
-    if length.wrapping_sub(1) >= 16 {
-        return None;
-    }
-    let [high, low] = payload.read((start + length).wrapping_sub(16), 16)?.map(u64::from_be);
-    // The block is at the end of these bytes. `first` is the word that has its first byte.
-    let bits = 8 * ((length - 1) & 7);
-    let (first, rest) = if length > 8 { (high, low) } else { (low, u64::MAX) };
-    let before = (u64::MAX << 8).wrapping_shl(bits);
-    ((first | before) & rest & REFERENCES == REFERENCES).then_some(first.wrapping_shr(bits) as u8)
 }

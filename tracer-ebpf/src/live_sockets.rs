@@ -6,15 +6,20 @@
 //! an array needs neither a call of an eBPF helper nor a lock. If the slot of a new socket is already occupied, the
 //! socket goes to an overflow map.
 //!
-//! A third map holds sockets that were opened before the probes started, and that had no cookie when the probes found
-//! them.
+//! The overflow map also holds the *older* sockets, which were opened before the probes started and had no cookie when the
+//! probes found them. Their key is the address of the `struct sock`, which is never a cookie.
+//!
+//! The kernel assigns a cookie only on request, for example when a program passes the socket to the helper
+//! `bpf_get_socket_cookie`. But on some kernels, `socket_scan::open_sockets` must not pass the sockets that it finds to
+//! a helper (trap 22). So the probes assign cookies of their own. The address cannot serve as the cookie, because
+//! events would then reveal kernel addresses.
 
 use core::ffi::c_void;
 use core::intrinsics::{AtomicOrdering, atomic_cxchg};
 use core::mem::MaybeUninit;
 
 use aya_ebpf::bindings::{BPF_F_NO_PREALLOC, BPF_NOEXIST};
-use aya_ebpf::helpers::generated::bpf_get_socket_cookie;
+use aya_ebpf::helpers::generated::{bpf_for_each_map_elem, bpf_get_socket_cookie};
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::{Array, HashMap, LruHashMap, PerCpuArray};
 use aya_ebpf::{EbpfContext, Global};
@@ -29,14 +34,14 @@ use crate::scope;
 
 /// The tracked sockets, by the low bits of their cookies. The daemon sets the size, a power of two.
 #[map]
-static LIVE: Array<TrackedSocket> = Array::with_max_entries(65_536, 0);
+static LIVE: Array<TrackedSocket> = Array::with_max_entries(8192, 0);
 
 /// Length of `LIVE` minus one, or `NO_SOCKET_ARRAY` on kernels whose JIT has no compare-and-swap. On those kernels,
 /// `LIVE` is unused.
 #[unsafe(no_mangle)]
 static LIVE_MASK: Global<u32> = Global::new(NO_SOCKET_ARRAY);
 
-/// The overflow map: sockets whose slot in `LIVE` was already occupied.
+/// The overflow map: sockets whose slot in `LIVE` was already occupied, and older sockets.
 ///
 /// The daemon sets the size so that one network namespace has room for `ProbeConfig::max_sockets`. The map allocates memory
 /// only for existing entries.
@@ -56,8 +61,10 @@ static OVERFLOW_BY_NS: LruHashMap<u32, u64> = LruHashMap::with_max_entries(SIZED
 
 const MAX_SHARE: u64 = 4;
 
-/// Number of entries in `OVERFLOW`. While it is 0, which is the usual case, lookups skip `OVERFLOW`.
+/// Number of entries in `OVERFLOW` whose key is a cookie, and of those whose key is an address. While a count is 0, lookups
+/// by such a key skip `OVERFLOW`.
 static OVERFLOW_COUNT: SharedWord = SharedWord::new(0);
+static OLDER_COUNT: SharedWord = SharedWord::new(0);
 
 /// State of a tracked socket.
 ///
@@ -269,19 +276,25 @@ impl NewSocket {
                 ring::clear_words(slot, 1);
                 return Some(self.fill(slot, cookie));
             }
-            let entry = if insert_overflow(cookie, self.info.netns) == 0 { None } else { OVERFLOW.get_ptr_mut(cookie) };
-            Some(self.fill(entry?, cookie))
         }
+        self.insert_hashed(cookie, cookie, &OVERFLOW_COUNT)
     }
 
-    /// Inserts the socket into `OLDER_SOCKETS`. If there is no room, the socket's close is still reported, but with a
-    /// different cookie, which the kernel assigns.
+    /// Inserts an older socket. If there is no room, the socket's close is still reported, but with a different cookie,
+    /// which the kernel assigns.
     #[inline(always)]
     pub fn insert_older(&self, cookie: u64) -> Option<&'static mut TrackedSocket> {
-        OLDER_SOCKETS.insert(self.address, BLANK_SOCKET.get(0)?, u64::from(BPF_NOEXIST)).ok()?;
-        OLDER_COUNT.add(1);
+        self.insert_hashed(self.address, cookie, &OLDER_COUNT)
+    }
+
+    #[inline(always)]
+    fn insert_hashed(&self, mut key: u64, cookie: u64, count: &SharedWord) -> Option<&'static mut TrackedSocket> {
+        if insert_overflow(&raw mut key, self.info.netns) == 0 {
+            return None;
+        }
+        count.add(1);
         // SAFETY: an entry of a map.
-        Some(unsafe { self.fill(OLDER_SOCKETS.get_ptr_mut(self.address)?, cookie) })
+        Some(unsafe { self.fill(OVERFLOW.get_ptr_mut(key)?, cookie) })
     }
 
     /// Returns an entry that no lookup finds. Only the program on state changes may call this.
@@ -338,7 +351,7 @@ pub fn cookie_of(sk: Sock) -> u64 {
 }
 
 #[inline(always)]
-pub fn find_in_array(cookie: u64) -> Option<&'static mut TrackedSocket> {
+fn find_in_array(cookie: u64) -> Option<&'static mut TrackedSocket> {
     let slot = slot(cookie)?;
     // SAFETY: memory of a map. Another program may write it at the same time, but a write to one field never changes
     // another field.
@@ -389,21 +402,24 @@ pub fn count_untracked(ctx: &impl EbpfContext) {
     ring::increment(counter::UNTRACKED);
 }
 
-/// Adds an empty entry to `OVERFLOW`. Returns 0 if there is no room.
+/// Adds an empty entry to `OVERFLOW`. Returns 0 if there is no room. The verifier would refuse an address as a number, so
+/// the key comes by a pointer.
 #[unsafe(no_mangle)]
 #[inline(never)]
-extern "C" fn insert_overflow(cookie: u64, netns: u32) -> u32 {
-    let Some(blank) = BLANK_SOCKET.get(0) else { return 0 };
+extern "C" fn insert_overflow(key: *mut u64, netns: u32) -> u32 {
+    let (Some(key), Some(blank)) = (argument(key), BLANK_SOCKET.get(0)) else { return 0 };
+    // SAFETY: a reference is valid. Linux 6.1 takes a key only from the stack.
+    let key = unsafe { (&raw const *key).read_volatile() };
     // SAFETY: an aligned word of a map.
     let own = OVERFLOW_BY_NS.get_ptr(netns).map_or(0, |own| unsafe { own.read_volatile() });
     // The count can fall below 0. When `OVERFLOW_BY_NS` is full, it evicts a namespace, whose count later starts again
     // from 0. Sockets that were inserted before the eviction still subtract one when they close.
     let own = own.cast_signed().max(0).cast_unsigned();
-    let has_room = own < MAX_SHARE * u64::from(MAX_OVERFLOW.load()).saturating_sub(OVERFLOW_COUNT.read());
-    if !has_room || OVERFLOW.insert(cookie, blank, u64::from(BPF_NOEXIST)).is_err() {
+    let has_room = own < MAX_SHARE * u64::from(MAX_OVERFLOW.load()).saturating_sub(count_hashed());
+    if !has_room || OVERFLOW.insert(key, blank, u64::from(BPF_NOEXIST)).is_err() {
         return 0;
     }
-    add_to_overflow_counts(1, netns);
+    add_to_share(1, netns);
     1
 }
 
@@ -418,21 +434,25 @@ pub fn remove(cookie: u64) {
             }
         }
     }
-    if OVERFLOW_COUNT.read() != 0
-        && let Some(socket) = OVERFLOW.get_ptr(cookie)
-    {
-        // SAFETY: memory of a map, as in `find`.
-        let netns = unsafe { (&raw const (*socket).info.netns).read_volatile() };
-        if OVERFLOW.remove(cookie).is_ok() {
-            add_to_overflow_counts(u64::MAX, netns);
-        }
+    if OVERFLOW_COUNT.read() != 0 {
+        remove_hashed(cookie, &OVERFLOW_COUNT);
     }
 }
 
-/// Adds `by` to the number of overflow entries, in total and for this network namespace. `u64::MAX` subtracts one.
 #[inline(always)]
-fn add_to_overflow_counts(by: u64, netns: u32) {
-    OVERFLOW_COUNT.add(by);
+fn remove_hashed(key: u64, count: &SharedWord) {
+    let Some(socket) = OVERFLOW.get_ptr(key) else { return };
+    // SAFETY: memory of a map, as in `find`.
+    let netns = unsafe { (&raw const (*socket).info.netns).read_volatile() };
+    if OVERFLOW.remove(key).is_ok() {
+        count.add(u64::MAX);
+        add_to_share(u64::MAX, netns);
+    }
+}
+
+/// Adds `by` to a network namespace's number of overflow entries. `u64::MAX` subtracts one.
+#[inline(always)]
+fn add_to_share(by: u64, netns: u32) {
     if let Some(own) = OVERFLOW_BY_NS.get_ptr_mut(netns) {
         // SAFETY: an aligned word of a map's value.
         unsafe { ring::atomic_add(own, by) };
@@ -441,23 +461,8 @@ fn add_to_overflow_counts(by: u64, netns: u32) {
     }
 }
 
-/// Sockets that are older than the probes and had no cookie when they were found. The key is the address of the `struct
-/// sock`.
-///
-/// The kernel assigns a cookie only on request, for example when a program passes the socket to the helper
-/// `bpf_get_socket_cookie`. But on some kernels, `socket_scan::open_sockets` must not pass the sockets that it finds to
-/// a helper (trap 22). So the probes assign cookies of their own. The address cannot serve as the cookie, because
-/// events would then reveal kernel addresses.
-///
-/// The daemon sets the size to `ProbeConfig::max_sockets`. The map allocates memory only for existing entries.
-#[map]
-static OLDER_SOCKETS: HashMap<u64, TrackedSocket> = HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC);
-
 /// Number of cookies that `assign_cookie` has returned.
 static ASSIGNED_COOKIES: SharedWord = SharedWord::new(0);
-
-/// Number of entries in `OLDER_SOCKETS`.
-static OLDER_COUNT: SharedWord = SharedWord::new(0);
 
 /// Returns a new cookie that no socket of the kernel has. Only the iterator calls this, for one socket at a time.
 #[inline(always)]
@@ -466,43 +471,45 @@ pub fn assign_cookie() -> u64 {
     ASSIGNED_COOKIE | ASSIGNED_COOKIES.read()
 }
 
-/// Returns the entry in `OLDER_SOCKETS` for this address. If the map is empty, this costs only one read.
+/// Returns the entry of the older socket at this address. Without older sockets, this costs only one read.
 #[inline(always)]
 pub fn find_older(address: u64) -> Option<&'static mut TrackedSocket> {
     if OLDER_COUNT.read() == 0 {
         return None;
     }
     // SAFETY: memory of a map, as in `find`.
-    OLDER_SOCKETS.get_ptr_mut(address).and_then(|socket| unsafe { socket.as_mut() }).filter(|socket| socket.cookie != 0)
+    OVERFLOW.get_ptr_mut(address).and_then(|socket| unsafe { socket.as_mut() }).filter(|socket| socket.cookie != 0)
 }
 
 /// Removes an entry from whichever map has it.
 #[inline(always)]
 pub fn forget(socket: &TrackedSocket) {
-    if socket.cookie & ASSIGNED_COOKIE == 0 { remove(socket.cookie) } else { remove_older(socket.address) }
-}
-
-#[inline(always)]
-fn remove_older(address: u64) {
-    if OLDER_SOCKETS.remove(address).is_ok() {
-        OLDER_COUNT.add(u64::MAX);
+    if socket.cookie & ASSIGNED_COOKIE == 0 {
+        remove(socket.cookie)
+    } else {
+        remove_hashed(socket.address, &OLDER_COUNT)
     }
 }
 
-/// Returns pointers to the three socket maps, for helpers that take a map.
 #[inline(always)]
-pub fn map_pointers() -> [*mut c_void; 3] {
-    [
-        (&raw const LIVE).cast_mut().cast(),
-        (&raw const OVERFLOW).cast_mut().cast(),
-        (&raw const OLDER_SOCKETS).cast_mut().cast(),
-    ]
+fn count_hashed() -> u64 {
+    OVERFLOW_COUNT.read().wrapping_add(OLDER_COUNT.read())
 }
 
-/// Returns whether `OVERFLOW` and `OLDER_SOCKETS` have entries. Iterating over an empty hash map still costs time.
+/// Calls `callback` for each slot of the array and each entry of `OVERFLOW`, whose empty buckets cost time too.
+///
+/// # Safety
+/// `callback` must be a callback of `bpf_for_each_map_elem` that takes `context`.
 #[inline(always)]
-pub fn has_hashed_sockets() -> [bool; 2] {
-    [OVERFLOW_COUNT.read() != 0, OLDER_COUNT.read() != 0]
+pub unsafe fn visit_all<T>(callback: *mut c_void, context: &mut T) {
+    let context = (&raw mut *context).cast();
+    // SAFETY: the caller's promise.
+    unsafe {
+        bpf_for_each_map_elem((&raw const LIVE).cast_mut().cast(), callback, context, 0);
+        if count_hashed() != 0 {
+            bpf_for_each_map_elem((&raw const OVERFLOW).cast_mut().cast(), callback, context, 0);
+        }
+    }
 }
 
 /// Recent sockets that `connection::adopt_open` found out of scope, by the low bits of their cookies. Their later packets cost one

@@ -13,6 +13,7 @@
 //! - `first_bytes`: the programs on the cgroup of the pods, which read the first payload of a connection.
 //! - `dialogue`: what these programs do with later packets: note who spoke when.
 //! - `answers`, `http1`, `http1_head`, `http2`: follow the answers on plaintext HTTP connections, and report errors.
+//! - `http2_window`, `last_sent`: spare these modules most copies of payload.
 //! - `waits`: requests that wait for their answer.
 //! - `dns`: two further programs on packets, which read the DNS questions of pods and their answers.
 //! - `drops`: packets that the kernel discards.
@@ -45,7 +46,10 @@ mod http1;
 mod http1_head;
 mod http2;
 mod http2_frame;
+mod http2_streams;
+mod http2_window;
 mod kernel_structs;
+mod last_sent;
 mod late_http2;
 mod live_sockets;
 mod missed_frames;

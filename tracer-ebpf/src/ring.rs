@@ -8,7 +8,7 @@ use aya_ebpf::bindings::{BPF_RB_AVAIL_DATA, BPF_RB_FORCE_WAKEUP, BPF_RB_NO_WAKEU
 use aya_ebpf::helpers::bpf_ktime_get_ns;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::{PerCpuArray, RingBuf};
-use tracer_common::{Event, EventHeader, OpenBody, SocketInfo, counter, kind};
+use tracer_common::{Event, EventHeader, OpenBody, SocketInfo, WAKEUP_PERIOD_NS, counter, kind};
 
 /// The events. The daemon sets the size (`ProbeConfig::ring_bytes`).
 #[map]
@@ -16,16 +16,15 @@ static EVENTS: RingBuf = RingBuf::with_byte_size(1 << 22, 0);
 
 /// The counters of `tracer_common::counter`.
 #[map]
-static COUNTERS: PerCpuArray<u64> = PerCpuArray::with_max_entries(counter::COUNT, 0);
+static COUNTERS: PerCpuArray<counter::Counters> = PerCpuArray::with_max_entries(1, 0);
 
 /// Time at which a program last woke the daemon. A race between two CPUs is harmless: it causes one extra wakeup.
 static LAST_WAKEUP: SharedWord = SharedWord::new(0);
 
-/// Minimum time between two wakeups. A wakeup costs more than an event, so not every event wakes the daemon.
-///
-/// An event that causes no wakeup still reaches the daemon. After the daemon has emptied the ring, it waits a little
-/// longer than `WAKEUP_INTERVAL_NS`, and checks the ring again (`SETTLE` in `ring.rs` of tracer-probes).
-const WAKEUP_INTERVAL_NS: u64 = 10_000_000;
+/// A wakeup costs more than hundreds of events. So there is one in `WAKEUP_PERIOD_NS`, and only a backlog of this many
+/// bytes causes further ones, at least `LEAST_WAKEUP_PAUSE_NS` apart.
+const WAKEUP_BACKLOG: u64 = 512 << 10;
+const LEAST_WAKEUP_PAUSE_NS: u64 = 10_000_000;
 
 /// The time and socket of an event: everything except its body.
 pub struct EventContext<'a> {
@@ -161,22 +160,23 @@ pub fn count_lost(kind: u32) {
 /// `emitted = decoded + malformed + lost` would not hold exactly.
 #[inline(always)]
 pub fn increment(slot: u32) {
-    if let Some(value) = COUNTERS.get_ptr_mut(slot) {
+    if let Some(counters) = COUNTERS.get_ptr_mut(0).filter(|_| slot < counter::COUNT) {
         // SAFETY: the map's values are aligned to 8 and live as long as the program.
-        unsafe { atomic_add(value, 1) };
+        unsafe { atomic_add(counters.cast::<u64>().add(slot as usize), 1) };
     }
 }
 
 /// Returns this CPU's value of a slot.
 #[inline(always)]
 pub fn read_counter(slot: u32) -> u64 {
-    COUNTERS.get(slot).copied().unwrap_or(0)
+    COUNTERS.get(0).and_then(|counters| counters.get(slot as usize)).copied().unwrap_or(0)
 }
 
-/// Returns the flag for `submit`. The flag wakes the daemon if the last wakeup was at least `WAKEUP_INTERVAL_NS` ago.
+/// Returns the flag for `submit`, which wakes the daemon or not.
 #[inline(always)]
 fn wakeup_flag(now: u64) -> u64 {
-    if now.wrapping_sub(LAST_WAKEUP.read()) < WAKEUP_INTERVAL_NS {
+    let pause = now.wrapping_sub(LAST_WAKEUP.read());
+    if pause < LEAST_WAKEUP_PAUSE_NS || pause < WAKEUP_PERIOD_NS && backlog() < WAKEUP_BACKLOG {
         return u64::from(BPF_RB_NO_WAKEUP);
     }
     LAST_WAKEUP.write(now);

@@ -5,7 +5,7 @@ use core::ffi::c_void;
 use core::mem::MaybeUninit;
 use core::ptr::read_volatile;
 
-use aya_ebpf::helpers::generated::{bpf_for_each_map_elem, bpf_seq_write, bpf_sock_from_file};
+use aya_ebpf::helpers::generated::{bpf_seq_write, bpf_sock_from_file};
 use aya_ebpf::macros::raw_tracepoint;
 use aya_ebpf::programs::RawTracePointContext;
 use tracer_common::dialogue::protocol;
@@ -132,12 +132,8 @@ pub fn gone_sockets(ctx: RawTracePointContext) -> i32 {
         return 0;
     }
     let mut slice = ScanSlice { number: ctx.arg(0), mask: ctx.arg(1), gone: 0 };
-    for map in live_sockets::map_pointers() {
-        // SAFETY: the helper calls `check_socket` for each element, and `slice` lives during the call.
-        unsafe {
-            bpf_for_each_map_elem(map, check_socket as *mut c_void, (&raw mut slice).cast(), 0);
-        }
-    }
+    // SAFETY: `check_socket` takes a `ScanSlice`.
+    unsafe { live_sockets::visit_all(check_socket as *mut c_void, &mut slice) };
     slice.gone as i32
 }
 

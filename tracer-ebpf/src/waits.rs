@@ -7,7 +7,6 @@
 use core::ffi::c_void;
 use core::ptr::read_volatile;
 
-use aya_ebpf::helpers::generated::bpf_for_each_map_elem;
 use aya_ebpf::macros::raw_tracepoint;
 use aya_ebpf::programs::RawTracePointContext;
 use tracer_common::budget::shed;
@@ -160,13 +159,8 @@ pub fn waiting_requests(_ctx: RawTracePointContext) -> i32 {
 
 #[inline(always)]
 fn scan_sockets(scan: &mut WaitScan) {
-    let [has_overflow, has_older] = live_sockets::has_hashed_sockets();
-    for (map, has_entries) in live_sockets::map_pointers().into_iter().zip([true, has_overflow, has_older]) {
-        if has_entries {
-            // SAFETY: the helper calls `check_wait` for each element, and `scan` lives during the call.
-            unsafe { bpf_for_each_map_elem(map, check_wait as *mut c_void, (&raw mut *scan).cast(), 0) };
-        }
-    }
+    // SAFETY: `check_wait` takes a `WaitScan`.
+    unsafe { live_sockets::visit_all(check_wait as *mut c_void, scan) };
 }
 
 extern "C" fn check_wait(_: *const c_void, _: *const c_void, socket: &mut TrackedSocket, scan: &WaitScan) -> i64 {

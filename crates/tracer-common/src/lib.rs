@@ -317,12 +317,19 @@ pub mod counter {
     /// Changes whenever a count of a budget does.
     pub const SHED: u32 = RATE_LIMITED + 1;
     pub const COUNT: u32 = SHED + 1;
+
+    /// All slots are one value of a map, so that one system call reads them.
+    pub type Counters = [u64; COUNT as usize];
 }
 
 /// Bit that is set in a socket cookie if the probes assigned the cookie themselves. They assign cookies to sockets that
 /// were opened before the probes started and have no cookie from the kernel. The kernel's own cookies never grow large
 /// enough to have this bit.
 pub const ASSIGNED_COOKIE: u64 = 1 << 62;
+
+/// An event wakes the daemon if the last wakeup is this long ago. After each wakeup, the daemon looks for the events that
+/// had none.
+pub const WAKEUP_PERIOD_NS: u64 = 250_000_000;
 
 /// Placeholder for the offset of a structure field that the running kernel does not have.
 pub const ABSENT: u32 = u32::MAX;

@@ -83,8 +83,11 @@ impl Decoder {
             return Err(DecodeError::Body { kind, length: bytes.len() });
         }
         let at = Ktime(header.u64(offset_of!(EventHeader, at)));
+        let (cookie, body) = (Cookie(header.u64(offset_of!(EventHeader, cookie))), WireBytes(body));
+        if kind == EventKind::Answer && dialogue::take_success(&body, at, cookie, &mut self.http2) {
+            return Ok(None);
+        }
         let socket = decode_socket(&header);
-        let body = WireBytes(body);
         let flags = header.u32(offset_of!(EventHeader, socket) + offset_of!(SocketInfo, flags));
         if flags & tracer_common::socket_flags::UNREAD != 0 && kind != EventKind::Close {
             self.unread.insert(socket.owner.cgroup);

@@ -20,6 +20,7 @@ mod packet_hooks;
 pub mod payload;
 mod requirements;
 mod ring;
+mod run_stats;
 mod scope;
 mod scope_caches;
 mod traced_cgroups;
@@ -49,7 +50,7 @@ use loader::{HookSet, LoadedProbes};
 pub use node_cgroups::NodeCgroups;
 pub use requirements::ProbeError;
 use ring::EventRing;
-pub use ring::{EventCounts, KindCount, RingBacklog};
+pub use ring::{BATCH_PERIOD, EventCounts, KindCount, RingBacklog};
 pub use scope::TraceScope;
 
 /// Settings of the probes. `Default` is what the daemon uses without any flags.
@@ -283,13 +284,15 @@ impl Probes {
     /// A socket counts as gone if two scans in a row do not find it in the kernel's memory. Returns the number of gone
     /// sockets. Their events arrive through `Probes::read`. Returns `None` if `slice` is past the last slice, or if the
     /// program for this scan is not available.
-    pub fn find_gone_sockets(&self, slice: u32) -> Result<Option<u32>, ProbeError> {
+    pub fn find_gone_sockets(&mut self, slice: u32) -> Result<Option<u32>, ProbeError> {
+        self.ring.expect_late_events();
         let gone = self.hooks.find_gone_sockets(slice).transpose();
         gone.map_err(|error| ProbeError::failed("look for closed sockets")(error.to_string()))
     }
 
     /// Scans the tracked sockets for requests that hang, and for closes that are late. Their events arrive through `Probes::read`.
-    pub fn find_waiting_requests(&self) -> Result<(), ProbeError> {
+    pub fn find_waiting_requests(&mut self) -> Result<(), ProbeError> {
+        self.ring.expect_late_events();
         let run = self.hooks.run_on_demand(hooks::WAIT_SCAN, [0, 0]).transpose();
         run.map(drop).map_err(|error| ProbeError::failed("look for requests that hang")(error.to_string()))
     }
@@ -301,13 +304,14 @@ impl Probes {
         self.find_failed_dials()
     }
 
-    fn find_failed_dials(&self) -> Result<(), ProbeError> {
+    fn find_failed_dials(&mut self) -> Result<(), ProbeError> {
+        self.ring.expect_late_events();
         let run = self.hooks.run_on_demand(hooks::DIAL_SCAN, [0, 0]).transpose();
         run.map(drop).map_err(|error| ProbeError::failed("look for refused connects")(error.to_string()))
     }
 
     /// Reports the late closes and failed connects at once, as is needed before `detach`.
-    pub fn flush_late_events(&self) -> Result<(), ProbeError> {
+    pub fn flush_late_events(&mut self) -> Result<(), ProbeError> {
         self.find_failed_dials()?;
         // A connect that has ended without a packet must look gone in two scans.
         self.find_waiting_requests()?;
@@ -340,6 +344,11 @@ impl Probes {
         Ok(())
     }
 
+    /// Returns whether the last batch has emptied the ring buffer, so that the next `read` waits.
+    pub fn is_drained(&self) -> bool {
+        self.ring.is_drained()
+    }
+
     /// Appends the events up to now without waiting. After `detach`, no further events follow.
     pub fn drain(&mut self, out: &mut Vec<KernelEvent>) {
         self.ring.drain(out);
@@ -357,8 +366,7 @@ impl Probes {
         }
     }
 
-    /// Returns how many events were emitted, decoded and lost. This costs about fifty system calls, so do not call it
-    /// for every batch.
+    /// Returns how many events were emitted, decoded and lost. This costs a system call for each hook, and one more.
     pub fn read_counts(&mut self) -> Result<EventCounts, ProbeError> {
         let missed = self.hooks.update_run_stats();
         self.ring.read_counts(missed)

@@ -4,15 +4,14 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs::{self, File};
-use std::io::{self, Read};
-use std::os::fd::{AsFd, AsRawFd};
-use std::time::Duration;
+use std::io;
 
 use aya::maps::{Array, Map, MapData, PerCpuArray, ProgramArray, RingBuf};
 use aya::programs::iter::Iter;
 use aya::programs::{BtfTracePoint, CgroupSkb, CgroupSockAddr, Program, ProgramError, ProgramFd, RawTracePoint};
 use aya::{Btf, Ebpf, EbpfLoader, Endianness, RawTracePointRunOptions, TestRun, include_bytes_aligned};
 use aya_log::EbpfLogger;
+use tracer_common::counter::Counters;
 use tracer_common::{ABSENT, KERNEL_FIELDS, KernelField, NO_SOCKET_ARRAY};
 
 use super::btf::KernelTypes;
@@ -23,6 +22,7 @@ use super::drops::{DropMaps, DropReasons};
 use super::hooks::{self, AttachPoint, HOOKS, Hook};
 use super::packet_hooks::PacketHooks;
 use super::ring::RingMaps;
+use super::run_stats::{RunStats, read_run_stats};
 use super::scope::TraceScope;
 use super::scope_caches::ScopeCaches;
 use super::traced_cgroups::SharedCgroups;
@@ -43,7 +43,7 @@ const SLICES: u32 = 16;
 const EMPTY_SLICE: [u64; 2] = [1, 0];
 
 /// The largest length of the array of sockets. Unlike the overflow map, it takes its memory at the start.
-const MAX_SLOTS: u32 = 1 << 16;
+const MAX_SLOTS: u32 = 1 << 13;
 /// A larger budget would overflow the probes' sums.
 const MAX_POD_BUDGET: u32 = 10_000_000;
 
@@ -325,7 +325,7 @@ fn load_object(config: &ProbeConfig, layout: &KernelLayout) -> Result<Ebpf, Prob
     let mask = if config.array { slots - 1 } else { NO_SOCKET_ARRAY };
     loader.map_max_entries("EVENTS", config.ring_bytes);
     loader.map_max_entries("LIVE", slots);
-    loader.map_max_entries("OVERFLOW", overflow).map_max_entries("OLDER_SOCKETS", sockets);
+    loader.map_max_entries("OVERFLOW", overflow);
     for (name, entries) in crate::lru::MAPS {
         loader.map_max_entries(name, crate::lru::size_lru_map(entries));
     }
@@ -354,7 +354,7 @@ fn load_object(config: &ProbeConfig, layout: &KernelLayout) -> Result<Ebpf, Prob
 
 fn take_ring_maps(object: &mut Ebpf) -> Result<RingMaps, ProbeError> {
     let events: RingBuf<_> = take_map(object, "EVENTS")?;
-    let counters: PerCpuArray<_, u64> = take_map(object, "COUNTERS")?;
+    let counters: PerCpuArray<_, Counters> = take_map(object, "COUNTERS")?;
     let logger = EbpfLogger::init(object)
         .inspect_err(|error| tracing::warn!(%error, "cannot read the log messages of the eBPF programs"))
         .ok();
@@ -441,29 +441,6 @@ fn run_program(program: &RawTracePoint, [first, second]: [u64; 2]) -> Result<u32
     let mut options = RawTracePointRunOptions::new();
     options.args[..2].copy_from_slice(&[first, second]);
     program.test_run(options).map(|result| result.return_value)
-}
-
-/// The kernel's statistics of one program.
-#[derive(Clone, Copy, Default)]
-struct RunStats {
-    /// Runs that the kernel skipped, because the same program was already running on that CPU.
-    skipped: u64,
-    /// Time spent in the program. The kernel measures it only while kernel.bpf_stats_enabled is 1.
-    time: Duration,
-}
-
-fn read_run_stats(program: &Program) -> Option<RunStats> {
-    let fd = program.fd().ok()?.as_fd().as_raw_fd();
-    // The file has about 200 bytes, so a single read is enough. Reading until the end of the file would cost another
-    // system call, and this function runs at least once a second.
-    let mut info = [0; 1024];
-    let length = File::open(format!("/proc/self/fdinfo/{fd}")).and_then(|mut file| file.read(&mut info)).ok()?;
-    let info = str::from_utf8(&info[..length]).ok()?;
-    let number = |key: &str| info.lines().find_map(|line| line.strip_prefix(key)?.trim().parse().ok());
-    Some(RunStats {
-        skipped: number("recursion_misses:")?,
-        time: Duration::from_nanos(number("run_time_ns:").unwrap_or_default()),
-    })
 }
 
 fn find_program<'a, P>(object: &'a mut Ebpf, hook: &Hook) -> Result<&'a mut P, ProbeError>

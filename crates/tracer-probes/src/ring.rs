@@ -15,7 +15,8 @@ use log::Log;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::time::Sleep;
-use tracer_common::counter;
+use tracer_common::WAKEUP_PERIOD_NS;
+use tracer_common::counter::{self, Counters};
 use tracer_engine::socket::KernelEvent;
 use tracer_istio::net::{CgroupId, Ktime};
 use tracer_system::clock;
@@ -82,7 +83,7 @@ impl RingBacklog {
 /// The maps that the ring reader needs.
 pub(super) struct RingMaps {
     pub events: RingBuf<MapData>,
-    pub counters: PerCpuArray<MapData, u64>,
+    pub counters: PerCpuArray<MapData, Counters>,
     /// Log messages of the eBPF programs. `None` if they are not available.
     pub logger: Option<EbpfLogger<&'static dyn Log>>,
 }
@@ -90,13 +91,15 @@ pub(super) struct RingMaps {
 /// The reader of the ring.
 pub(super) struct EventRing {
     events: AsyncFd<RingBuf<MapData>>,
-    counters: PerCpuArray<MapData, u64>,
+    counters: PerCpuArray<MapData, Counters>,
     logger: Option<EbpfLogger<&'static dyn Log>>,
     decoder: Box<Decoder>,
     backlog: RingBacklog,
     /// Whether the timer `recheck` must be started again, with the delay `SETTLE`. This is true if `EventRing` got a
     /// wakeup, or took events from the ring, since the timer was last started.
     needs_recheck: bool,
+    /// Whether the ring may have events that no wakeup announces, as after a full batch.
+    has_more: bool,
     /// A timer that makes `read` check the ring without a wakeup from the probes.
     recheck: Option<Pin<Box<Sleep>>>,
     decoded: [u64; EventKind::ALL.len()],
@@ -108,16 +111,16 @@ pub(super) struct EventRing {
 /// them.
 const BATCH: usize = 1024;
 
-/// Delay after which `EventRing` checks the ring again, even without a wakeup.
-///
-/// The probes send at most one wakeup in 10 ms (`WAKEUP_INTERVAL_NS` in `ring.rs` of tracer-ebpf). Further events
-/// within these 10 ms arrive without a wakeup, so `EventRing` checks the ring again afterwards.
+/// While events keep coming, the reader gets them once in this period, or sooner if they are many. After each sleep, the
+/// CPU's caches have lost the daemon's tables, so an event in a large batch costs much less than one in a small batch.
+pub const BATCH_PERIOD: Duration = Duration::from_nanos(WAKEUP_PERIOD_NS);
+
+/// Delay after which `EventRing` checks the ring again, because the events within `BATCH_PERIOD` after a wakeup have none.
 ///
 /// `EventRing` also checks again after every read that found events, because a wakeup can get lost. If a read takes an
 /// event before the event's wakeup arrives, epoll finds the ring empty and discards the wakeup. The probes do not know
-/// this, and wait at least 10 ms before they send the next wakeup. Without the check, the events of these 10 ms would
-/// remain in the ring.
-const SETTLE: Duration = Duration::from_millis(15);
+/// this, so the events of the next `BATCH_PERIOD` would remain in the ring.
+const SETTLE: Duration = BATCH_PERIOD.saturating_add(Duration::from_millis(5));
 
 impl EventRing {
     pub(super) fn open(maps: RingMaps, decoder: Decoder) -> Result<Self, ProbeError> {
@@ -133,6 +136,7 @@ impl EventRing {
             decoder: Box::new(decoder),
             backlog: RingBacklog::default(),
             needs_recheck: false,
+            has_more: false,
             recheck: None,
             decoded: none,
             malformed: none,
@@ -142,10 +146,11 @@ impl EventRing {
 
     /// Waits for records and appends the events of a batch. Healthy HTTP/2 answers give none.
     pub(super) async fn read(&mut self, out: &mut Vec<KernelEvent>) -> Result<(), ProbeError> {
+        if self.has_more {
+            self.take_batch(out);
+            return Ok(());
+        }
         loop {
-            if self.take_batch(out) > 0 {
-                return Ok(());
-            }
             if std::mem::take(&mut self.needs_recheck) {
                 self.recheck = Some(Box::pin(tokio::time::sleep(SETTLE)));
             }
@@ -165,6 +170,9 @@ impl EventRing {
             if let Some(logger) = &mut self.logger {
                 logger.flush();
             }
+            if self.take_batch(out) > 0 {
+                return Ok(());
+            }
         }
     }
 
@@ -174,35 +182,47 @@ impl EventRing {
         while self.take_batch(out) > 0 && self.backlog.reached().is_none_or(|reached| reached <= now) {}
     }
 
+    /// Lets the next `read` look at once. The probes decide on a wakeup by an event's time, which is old for the events of a
+    /// scan.
+    pub(super) fn expect_late_events(&mut self) {
+        self.has_more = true;
+    }
+
+    pub(super) fn is_drained(&self) -> bool {
+        !self.has_more
+    }
+
     pub(super) fn watch_backlog(&self) -> RingBacklog {
         self.backlog.clone()
     }
 
     pub(super) fn read_counts(&self, missed: u64) -> Result<EventCounts, ProbeError> {
+        let read = self.read_counters()?;
         let mut counts = EventCounts { unrecognised: self.unrecognised, missed, ..EventCounts::default() };
         for kind in EventKind::ALL {
             let slot = kind as u32;
             counts.kinds[kind as usize] = KindCount {
-                emitted: self.read_counter(counter::EMITTED + slot)?,
+                emitted: read(counter::EMITTED + slot),
                 decoded: self.decoded[kind as usize],
                 malformed: self.malformed[kind as usize],
-                lost: self.read_counter(counter::LOST + slot)?,
+                lost: read(counter::LOST + slot),
             };
         }
-        counts.untracked = self.read_counter(counter::UNTRACKED)?;
-        counts.rate_limited = self.read_counter(counter::RATE_LIMITED)?;
-        counts.recovered = self.read_counter(counter::RECOVERED)?;
+        counts.untracked = read(counter::UNTRACKED);
+        counts.rate_limited = read(counter::RATE_LIMITED);
+        counts.recovered = read(counter::RECOVERED);
         Ok(counts)
     }
 
     /// Returns the number of dropped segments, including those beyond the rate limit.
     pub(super) fn dropped_segments(&self) -> Result<u64, ProbeError> {
-        Ok(self.read_counter(counter::EMITTED + EventKind::Drop as u32)? + self.read_counter(counter::RATE_LIMITED)?)
+        let read = self.read_counters()?;
+        Ok(read(counter::EMITTED + EventKind::Drop as u32) + read(counter::RATE_LIMITED))
     }
 
     /// Returns a number that changes whenever the probes count something instead of describing it.
     pub(super) fn shed_changes(&self) -> Result<u64, ProbeError> {
-        self.read_counter(counter::SHED)
+        Ok(self.read_counters()?(counter::SHED))
     }
 
     pub(super) fn unread_cgroups(&mut self) -> &mut HashSet<CgroupId> {
@@ -240,6 +260,7 @@ impl EventRing {
         }
         backlog.0.store(reached.filter(|_| taken == BATCH).unwrap_or_default().0, Relaxed);
         *needs_recheck |= taken > 0;
+        self.has_more = taken == BATCH;
         taken
     }
 
@@ -256,11 +277,11 @@ impl EventRing {
         }
     }
 
-    /// Returns the sum of a counter over all CPUs.
-    fn read_counter(&self, slot: u32) -> Result<u64, ProbeError> {
+    /// Returns a function that gives the sum of a slot over all CPUs.
+    fn read_counters(&self) -> Result<impl Fn(u32) -> u64 + use<>, ProbeError> {
         let failed = ProbeError::failed("read the probes' counters");
-        let values = self.counters.get(&slot, 0).map_err(|error| failed(error.to_string()))?;
-        Ok(values.iter().sum())
+        let of_cpus = self.counters.get(&0, 0).map_err(|error| failed(error.to_string()))?;
+        Ok(move |slot: u32| of_cpus.iter().map(|counters| counters[slot as usize]).sum())
     }
 }
 

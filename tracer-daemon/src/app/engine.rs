@@ -18,7 +18,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
-use tokio::runtime::Handle;
+use tokio::runtime::Builder;
 use tokio::sync::Notify;
 use tokio::sync::mpsc::Receiver;
 use tokio::sync::oneshot;
@@ -31,6 +31,7 @@ use tracer_istio::mesh::facts::ObjectKey;
 use tracer_istio::mesh::index::{FactRequest, Index};
 use tracer_istio::net::Ktime;
 use tracer_objects::{ClusterChange, Relist};
+use tracer_probes::BATCH_PERIOD;
 use tracer_recording::aggregate::{Emit, FlowAggregator};
 use tracer_recording::answers::{explain, locate_pods};
 use tracer_recording::fold::RecordFolder;
@@ -80,6 +81,7 @@ pub(super) struct EngineThread {
     /// Whether the engine waits for `CaughtUp`.
     is_catching_up: bool,
     /// When the next batch of events is expected. It advances the time, so the thread asks for no events before it.
+    /// Without events, this keeps the deadlines of earlier flows from waking the thread one by one.
     next_batch: Ktime,
     postponed: Vec<PostponedQuestion>,
     memory: MemoryGovernor,
@@ -102,9 +104,6 @@ const MAX_WAIT_FOR_FACTS: Duration = Duration::from_secs(3);
 /// The time that an event usually needs to get from the kernel to the engine's thread. After a deadline has passed, the
 /// thread waits this long before it acts, so that the events from before the deadline can arrive.
 const EVENT_DELAY: Duration = Duration::from_millis(20);
-/// While events keep coming, the engine gets them once in this period. After each sleep, the CPU's caches have lost the
-/// facts and the tables, so an event in a large batch costs much less than one in a small batch.
-pub(super) const BATCH_PERIOD: Duration = Duration::from_millis(100);
 /// The longest time that the thread sleeps. It must wake up regularly, because `/livez` fails if the engine is inactive
 /// for ten seconds.
 const IDLE: Duration = Duration::from_secs(1);
@@ -136,14 +135,13 @@ impl EngineThread {
         }
     }
 
-    /// Starts the thread, which runs until all senders are dropped. Must be called within a tokio runtime, whose timer
-    /// wakes the thread.
+    /// Starts the thread, which runs until all senders are dropped.
     pub(super) fn start(mut self, mut messages: Receiver<EngineMessage>) -> io::Result<JoinHandle<()>> {
-        let runtime = Handle::current();
+        // A timer of the shared runtime would wake one of its workers whenever it is set.
+        let runtime = Builder::new_current_thread().enable_time().build()?;
         thread::Builder::new().name("engine".to_owned()).spawn(move || {
             self.trim_memory();
             loop {
-                // Setting a timer can wake another thread, so a waiting message is taken without one.
                 if let Ok(message) = messages.try_recv() {
                     self.handle_message(message);
                     continue;
@@ -194,7 +192,7 @@ impl EngineThread {
                 self.next_batch = clock::ktime() + BATCH_PERIOD;
             }
             EngineMessage::CaughtUp(at) => {
-                self.is_catching_up = false;
+                (self.is_catching_up, self.next_batch) = (false, clock::ktime() + BATCH_PERIOD);
                 self.lag.note(at, clock::ktime(), &self.sinks.status);
                 self.tick_if_due(Ktime(at.0.saturating_sub(EVENT_DELAY.as_nanos() as u64)));
             }

@@ -1,18 +1,43 @@
 //! The connection between the daemon and its probes. It forwards the probes' events to the engine.
 
-use super::engine::{BATCH_PERIOD, EngineMessage};
+use super::engine::EngineMessage;
 use super::status::DaemonStatus;
 use crate::lifecycle::StopSignal;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Notify;
+use std::{io, thread};
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::mpsc::Sender;
-use tokio::time::{Interval, MissedTickBehavior, sleep};
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Interval, MissedTickBehavior};
 use tracer_engine::socket::{ConntrackFull, KernelEvent};
-use tracer_probes::{ConntrackWatch, ProbeError, Probes};
+use tracer_istio::net::Ktime;
+use tracer_probes::{ConntrackWatch, EventCounts, ProbeConfig, ProbeError, Probes};
 use tracer_system::clock;
 use tracing::{info, warn};
+
+/// The thread that reads the probes, for as long as this value lives. On the daemon's shared runtime, each batch would wake
+/// a second worker too.
+#[derive(Debug)]
+pub(super) struct ProbeThread {
+    pub runtime: Handle,
+    _alive: oneshot::Sender<()>,
+}
+
+impl ProbeThread {
+    pub(super) fn start() -> io::Result<Self> {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let (handle, (alive, ended)) = (runtime.handle().clone(), oneshot::channel());
+        thread::Builder::new().name("probes".to_owned()).spawn(move || drop(runtime.block_on(ended)))?;
+        Ok(Self { runtime: handle, _alive: alive })
+    }
+
+    /// Loads probes whose events wake this thread.
+    pub(super) fn load(&self, config: &ProbeConfig) -> Result<Probes, ProbeError> {
+        let _entered = self.runtime.enter();
+        Probes::load(config)
+    }
+}
 
 /// Sends the events of the probes to the engine, and watches for losses.
 #[derive(Debug)]
@@ -25,23 +50,20 @@ pub(super) struct ProbeForwarder {
     catch_up: Arc<Notify>,
     /// The total number of lost events, as last reported to the engine.
     lost: u64,
-    /// Whether events arrived since the event counts were last read.
-    is_busy: bool,
-    /// The messages whose events are read, and wait for the end of `BATCH_PERIOD`.
+    counted_at: Ktime,
+    /// Whether events were lost since the last sweep was scheduled.
+    needs_sweep: bool,
+    /// The messages whose events are read, and wait until the ring buffer is empty.
     held: Vec<Vec<KernelEvent>>,
 }
 
-/// The interval at which the probes' counts of emitted and lost events are read. The engine must know of lost events
-/// before it makes a verdict, so the interval is much shorter than the verdict deadline (2 s by default).
-const COUNTS_INTERVAL: Duration = Duration::from_millis(200);
+/// While events arrive, the count of lost ones is read with the first batch after this time. The engine must know of lost
+/// events before it makes a verdict, so the time is much shorter than the verdict deadline (2 s by default).
+const LOSS_INTERVAL: Duration = Duration::from_millis(180);
 
-/// The interval at which the event counts are read while there are no events. In an idle daemon, reading the counts is
-/// the most expensive work.
-const IDLE_COUNTS_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The interval at which the probes' counts of dropped packets and their DNS answers are read. The probes keep both in
-/// the kernel between two reads.
-const DROPS_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which the probes' counts of dropped packets and their DNS answers are read, and at which the status gets
+/// the counts of events. The probes keep them in the kernel between two reads.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The interval between two scans for requests that hang, and for closes that are late.
 const WAITS_INTERVAL: Duration = Duration::from_secs(2);
@@ -59,7 +81,7 @@ const SWEEP_AFTER_LOSS: Duration = Duration::from_secs(1);
 /// The largest number of events in one message to the engine. It limits the memory of the engine's queue. It also keeps a
 /// message below the size for which malloc maps fresh pages (`tracer_system::memory::tune_malloc`).
 const MESSAGE_EVENTS: usize = (120 << 10) / size_of::<KernelEvent>();
-/// The number of messages at which the engine gets them before the end of `BATCH_PERIOD`.
+/// The number of messages at which the engine gets them although the ring buffer has more.
 const MAX_HELD: usize = 12;
 
 impl ProbeForwarder {
@@ -70,28 +92,25 @@ impl ProbeForwarder {
         status: Arc<DaemonStatus>,
         catch_up: Arc<Notify>,
     ) -> Self {
-        Self { probes, conntrack, engine, status, catch_up, lost: 0, is_busy: true, held: Vec::new() }
+        let counted_at = clock::ktime();
+        Self { probes, conntrack, engine, status, catch_up, lost: 0, counted_at, needs_sweep: false, held: Vec::new() }
     }
 
     /// Runs until `stop` is set. Then it detaches the probes, and sends the events that are left in the ring buffer.
     pub(super) async fn run(mut self, stop: StopSignal) -> Result<(), ProbeError> {
-        let mut counts = new_interval(IDLE_COUNTS_INTERVAL);
-        let mut drops = new_interval(DROPS_INTERVAL);
+        let mut polls = new_interval(POLL_INTERVAL);
         let mut waits = new_interval(WAITS_INTERVAL);
         let mut sweep = new_interval(SWEEP_INTERVAL);
         let mut is_sweep_soon = false;
         let mut events = Vec::new();
-        let (mut period, mut is_holding) = (pin!(sleep(BATCH_PERIOD)), false);
         loop {
+            if std::mem::take(&mut self.needs_sweep) && !is_sweep_soon {
+                is_sweep_soon = true;
+                sweep.reset_after(SWEEP_AFTER_LOSS);
+            }
             tokio::select! {
                 () = stop.wait() => break,
-                _ = counts.tick() => {
-                    if self.read_counts().await? && !is_sweep_soon {
-                        is_sweep_soon = true;
-                        sweep.reset_after(SWEEP_AFTER_LOSS);
-                    }
-                }
-                _ = drops.tick() => self.forward_polled().await?,
+                _ = polls.tick() => self.forward_polled().await?,
                 _ = waits.tick() => {
                     if let Err(error) = self.probes.find_waiting_requests() {
                         warn!("{error}");
@@ -101,24 +120,16 @@ impl ProbeForwarder {
                     is_sweep_soon = false;
                     self.find_gone_sockets().await;
                 }
-                () = self.catch_up.notified() => self.forward_until_now().await,
+                () = self.catch_up.notified() => self.forward_until_now().await?,
                 read = self.probes.read(&mut events) => {
                     read?;
-                    if !self.is_busy {
-                        self.is_busy = true;
-                        counts.reset_after(COUNTS_INTERVAL);
-                    }
                     self.hold(&mut events);
-                    if !is_holding || self.held.len() >= MAX_HELD {
+                    if self.held.len() >= if self.probes.is_drained() { 1 } else { MAX_HELD } {
                         self.send_held().await;
-                        is_holding = true;
-                        period.set(sleep(BATCH_PERIOD));
+                        if clock::ktime().since(self.counted_at) >= LOSS_INTERVAL {
+                            self.forward_losses().await?;
+                        }
                     }
-                }
-                () = &mut period, if is_holding => {
-                    is_holding = !self.held.is_empty();
-                    self.send_held().await;
-                    period.set(sleep(BATCH_PERIOD));
                 }
             }
         }
@@ -135,8 +146,7 @@ impl ProbeForwarder {
             }
             self.forward(&mut events).await;
         }
-        self.forward_polled().await?;
-        self.read_counts().await.map(drop)
+        self.forward_polled().await
     }
 
     /// Sends what does not come through the ring buffer: DNS look-ups, counts, and a full conntrack table.
@@ -152,6 +162,8 @@ impl ProbeForwarder {
         if let Some(size) = self.conntrack.check() {
             self.forward_after_pending([KernelEvent::ConntrackFull(ConntrackFull { at: clock::ktime(), size })]).await;
         }
+        let counts = self.forward_losses().await?;
+        self.publish(&counts);
         Ok(())
     }
 
@@ -178,12 +190,14 @@ impl ProbeForwarder {
 
     /// Sends the events that are still in the ring buffer. Then sends `EngineMessage::CaughtUp`, which means that the
     /// engine has all events up to now.
-    async fn forward_until_now(&mut self) {
+    async fn forward_until_now(&mut self) -> Result<(), ProbeError> {
         let now = clock::ktime();
         self.forward_after_pending([]).await;
+        self.forward_losses().await?;
         if self.engine.send(EngineMessage::CaughtUp(now)).await.is_err() {
             warn!("the engine has stopped");
         }
+        Ok(())
     }
 
     /// First sends the events that are still in the ring buffer, and then the argument `events`. The events in the ring
@@ -227,25 +241,26 @@ impl ProbeForwarder {
         }
     }
 
-    /// Returns whether events were lost since the last call.
-    async fn read_counts(&mut self) -> Result<bool, ProbeError> {
-        self.is_busy = false;
+    /// Sends the number of newly lost events. Call this after the held events are sent, so that the loss also counts for
+    /// the flows that begin in them.
+    async fn forward_losses(&mut self) -> Result<EventCounts, ProbeError> {
+        self.counted_at = clock::ktime();
         let counts = self.probes.read_counts()?;
-        self.status.set_events(&counts);
-        self.status.update_hooks(self.probes.hooks());
-        let lost = counts.lost();
-        let has_lost = lost > self.lost;
-        if has_lost {
-            // The loss must also count for the flows that begin in the held events.
-            self.send_held().await;
-            let count = lost - self.lost;
-            self.lost = lost;
+        let count = counts.lost().saturating_sub(self.lost);
+        if count > 0 {
+            (self.lost, self.needs_sweep) = (counts.lost(), true);
             warn!("lost {count} kernel events; some flows may be missing or undetermined");
+            self.publish(&counts);
             if self.engine.send(EngineMessage::Lost(count)).await.is_err() {
                 warn!("the engine has stopped");
             }
         }
-        Ok(has_lost)
+        Ok(counts)
+    }
+
+    fn publish(&self, counts: &EventCounts) {
+        self.status.set_events(counts);
+        self.status.update_hooks(self.probes.hooks());
     }
 }
 

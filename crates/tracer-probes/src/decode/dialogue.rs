@@ -4,18 +4,36 @@ use std::mem::{offset_of, size_of};
 
 use tracer_common::dialogue::{
     self as wire, AnswerBody, StallBody, TICK_SHIFT, UNKNOWN_TICKS, WaitBody, answer_part, answer_state, crossing,
-    protocol, reading, wait_stage,
+    frame, protocol, reading, wait_stage,
 };
 use tracer_common::{OpenBody, direction};
 use tracer_engine::socket::{
     Answer, Crossing, Dialogue, Direction, History, Millis, Protocol, Socket, SocketChange, Stall, Unfinished, Wait,
     WaitStage,
 };
-use tracer_istio::net::Ktime;
+use tracer_istio::net::{Cookie, Ktime};
 
 use super::{DecodeError, WireBytes};
 use crate::event_kind::EventKind;
 use crate::payload::{self, FramePiece, FrameStart, Http2Connections};
+
+/// Returns whether the answer is the end of a healthy gRPC call, and needs no decoding.
+pub(super) fn take_success(
+    body: &WireBytes<'_>,
+    at: Ktime,
+    cookie: Cookie,
+    connections: &mut Http2Connections,
+) -> bool {
+    let block = body.0.get(size_of::<AnswerBody>()..).unwrap_or_default();
+    let length = body.u32(offset_of!(AnswerBody, frame_left));
+    let state = body.u8(offset_of!(AnswerBody, state)) & (answer_state::BEGUN | answer_state::NOTHING_MISSED);
+    let kind = (body.u8(offset_of!(AnswerBody, frame_kind)), body.u8(offset_of!(AnswerBody, frame_flags)), state);
+    kind == (frame::HEADERS, frame::END_HEADERS | frame::END_STREAM, answer_state::BEGUN)
+        && length == body.u32(offset_of!(AnswerBody, length))
+        && block.get(..length as usize).is_some_and(|trailers| {
+            connections.take_success(at, cookie, body.u32(offset_of!(AnswerBody, serial)), trailers)
+        })
+}
 
 /// Returns the answer without its error, and its event if it needs one.
 pub(super) fn decode_answer(

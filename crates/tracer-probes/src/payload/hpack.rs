@@ -163,6 +163,22 @@ impl DynamicTable {
         self.entries.capacity() * size_of::<Field>() + former
     }
 
+    /// Returns whether these trailers only refer to a known status 0, and to fields that show nothing. They then leave the
+    /// table as it is.
+    pub(super) fn is_known_success(&self, trailers: &[u8]) -> bool {
+        let mut has_success = false;
+        for byte in trailers {
+            // The byte 0xff begins a longer index.
+            let position = usize::from(*byte).checked_sub(0x80 + FIRST_DYNAMIC_INDEX).filter(|_| *byte != 0xff);
+            match position.and_then(|position| self.entries.get(position)) {
+                Some(Field::GrpcStatus(Some(0))) => has_success = true,
+                Some(Field::Other | Field::GrpcMessage { body: None, .. }) => {}
+                _ => return false,
+            }
+        }
+        has_success
+    }
+
     /// Reads a block as far as it is valid, and applies it to the table.
     pub(super) fn read(&mut self, block: &[u8], kind: BlockKind) -> Head {
         self.align(block, kind);

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use rustc_hash::FxHashMap;
 use tracer_common::dialogue::answer_state::{BEGUN, DRAINING, ENDED, NOTHING_MISSED, ONE_MESSAGE};
 use tracer_common::dialogue::frame::{
     CONTINUATION, END_HEADERS, END_STREAM, GOAWAY, HEADERS, PUSH_PROMISE, REFUSAL, REST, RST_STREAM,
@@ -47,7 +48,7 @@ pub struct FrameStart {
 
 #[derive(Clone, Debug, Default)]
 pub struct Http2Connections {
-    connections: HashMap<Cookie, Connection>,
+    connections: FxHashMap<Cookie, Connection>,
     used_by_netns: HashMap<NetNs, usize>,
     used: usize,
     swept: Option<Ktime>,
@@ -91,14 +92,14 @@ impl Http2Connections {
             self.remove_idle(at);
         }
         let has_room = self.has_room(netns);
-        let mut unkept = Connection { netns, next_serial: piece.serial, ..Connection::default() };
+        let (new, mut unkept) = (|| Connection { netns, next_serial: piece.serial, ..Connection::default() }, None);
         let (connection, before) = match self.connections.get_mut(&socket.cookie) {
             Some(connection) => {
                 let before = connection.size();
                 (connection, before)
             }
-            None if has_room => (self.connections.entry(socket.cookie).or_insert(unkept), 0),
-            None => (&mut unkept, size_of::<Connection>()),
+            None if has_room => (self.connections.entry(socket.cookie).or_insert_with(new), 0),
+            None => (unkept.insert(new()), size_of::<Connection>()),
         };
         connection.last_read = Some(at);
         let mut reading = connection.read(piece);
@@ -120,6 +121,16 @@ impl Http2Connections {
         change
     }
 
+    /// Takes whole trailers in place of `read` if they are the next piece and a known success, as those of most calls are.
+    pub fn take_success(&mut self, at: Ktime, cookie: Cookie, serial: u32, trailers: &[u8]) -> bool {
+        let Some(own) = self.connections.get_mut(&cookie) else { return false };
+        let is_success = own.next_serial == serial && own.partial.is_none() && own.table.is_known_success(trailers);
+        if is_success {
+            (own.next_serial, own.last_read) = (serial.wrapping_add(1), Some(at));
+        }
+        is_success
+    }
+
     pub fn close(&mut self, cookie: Cookie) {
         if !self.connections.is_empty()
             && let Some(connection) = self.connections.remove(&cookie)
@@ -129,7 +140,7 @@ impl Http2Connections {
     }
 
     fn has_room(&self, netns: NetNs) -> bool {
-        self.used_by_netns.get(&netns).copied().unwrap_or(0) + self.used < BUDGET
+        self.used < BUDGET / 2 || self.used_by_netns.get(&netns).copied().unwrap_or(0) + self.used < BUDGET
     }
 
     /// Removes the connections whose close may have been lost. One that is still open then has an unknown table.
@@ -184,6 +195,14 @@ impl Connection {
 
     fn join(&mut self, piece: FramePiece<'_>, is_continued: bool) -> Reading {
         let (bytes, rest) = piece.bytes.split_at(piece.frame_left.min(piece.bytes.len()));
+        // Almost all blocks come in one piece, and need no buffers, which take time to clear even if they are empty.
+        let is_whole = piece.start.kind == HEADERS && piece.start.flags & END_HEADERS != 0 && self.partial.is_none();
+        if is_whole
+            && piece.frame_left <= bytes.len().min(MAX_BLOCK)
+            && let Some(block) = piece.start.frame(bytes).header_block()
+        {
+            return self.read_block(block, piece.start, rest);
+        }
         let mut frames = match self.partial.take() {
             Some(partial) => *partial,
             // The start was missed, so the table is forgotten already.
@@ -336,6 +355,23 @@ mod tests {
             let changes: Vec<_> = pieces.filter_map(|piece| all.read(Ktime(0), &socket, piece)).collect();
             assert_eq!(changes, [SocketChange::StatusUnknown], "{between:?}");
         }
+    }
+
+    #[test]
+    fn only_a_known_success_in_its_turn_is_taken_without_reading() {
+        let (mut all, socket) = (Http2Connections::default(), socket(1, 1));
+        assert!(!all.take_success(Ktime(0), socket.cookie, 0, b"\xbe"));
+        // From the newest entry on, the table has a success, an empty message, another field, a message and an error.
+        let fields = [INTERNAL, b"\x40\x0cgrpc-message\x02no\x40\x01a\x00\x7f\x00\x00\x7f\x02\x010"].concat();
+        all.read(Ktime(0), &socket, trailers(0, &fields));
+        let take = |serial, block: &[u8]| all.clone().take_success(Ktime(0), socket.cookie, serial, block);
+        assert!(take(1, b"\xbe") && take(1, b"\xc0\xbe\xbf") && !take(2, b"\xbe"));
+        for block in [&b""[..], b"\xbf", b"\xc2", b"\xc2\xbe", b"\xbe\xc1", b"\xbe\xc3", b"\x8e\xbe", b"\xbe\x7e\x012"]
+        {
+            assert!(!take(1, block), "{block:x?}");
+        }
+        assert!(all.take_success(Ktime(0), socket.cookie, 1, b"\xbe"));
+        assert_eq!(error_of(all.read(Ktime(0), &socket, trailers(2, b"\xc2")).as_ref()), FAILED);
     }
 
     #[test]

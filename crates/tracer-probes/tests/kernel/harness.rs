@@ -18,7 +18,7 @@ use tracer_istio::net::{Cookie, NetNs};
 use tracer_probes::{EventCounts, EventKind, HookState, KindCount, ProbeConfig, Probes};
 
 /// The maximum time to wait for expected events. Only a failing test waits that long.
-const TIMEOUT: Duration = Duration::from_mins(2);
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(2);
 const SCAN_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A network namespace whose loopback interface is up. One thread is in the namespace, and runs the jobs of the test.

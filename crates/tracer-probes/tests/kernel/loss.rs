@@ -9,7 +9,7 @@ use tracer_engine::socket::{ConnectError, SocketChange};
 use tracer_probes::{EventKind, ProbeConfig};
 
 use crate::dialogue::stay_silent;
-use crate::harness::{Namespace, Trace, assert_conserved, isolated_trace};
+use crate::harness::{Namespace, TIMEOUT, Trace, assert_conserved, isolated_trace};
 
 /// Opens connections one after the other, with a payload in each direction.
 fn open_one_by_one(connections: usize) {
@@ -197,8 +197,8 @@ async fn tracks_sockets_that_share_a_slot() {
 async fn reads_events_that_arrive_without_a_wakeup() {
     let namespace = Namespace::new();
     let mut trace = Trace::of(&namespace);
-    // The probes wake the reader of the ring at most once in 10 ms. The second connection follows sooner, so it causes
-    // no wakeup.
+    // The probes wake the reader of the ring once in `BATCH_PERIOD`. The second connection follows sooner, so it
+    // causes no wakeup.
     namespace.run(|| open_one_by_one(1));
     trace.wait_for_ends(2, 0).await;
     namespace.run(|| open_one_by_one(1));
@@ -206,7 +206,7 @@ async fn reads_events_that_arrive_without_a_wakeup() {
     assert_eq!(trace.connected().len(), 2);
 }
 
-/// After a pause, the probes send a wakeup for the first event in the ring buffer. The events of the next 10 ms cause
+/// After a pause, the probes send a wakeup for the first event in the ring buffer. The events of the next period cause
 /// no wakeup. The daemon may already be awake, and take the first event before the wakeup arrives. Then epoll finds the
 /// ring empty and discards the wakeup. The daemon gets no wakeup at all, but must still find the later events.
 #[tokio::test]
@@ -228,6 +228,32 @@ async fn an_event_read_before_its_wakeup_does_not_hide_later_ones() {
         };
         tokio::join!(trace.wait_for_ends(2, 0), closing);
     }
+}
+
+/// A slower machine only gives a longer time, and so a higher limit.
+#[tokio::test]
+async fn a_steady_load_is_read_in_at_most_two_batches_a_period() {
+    const NET: u8 = 61;
+    const CONNECTIONS: usize = 200;
+    let (namespace, mut trace) = isolated_trace(NET, 1024);
+    let began = tracer_system::clock::ktime();
+    let load = tokio::task::spawn_blocking(move || {
+        for _ in 0..CONNECTIONS {
+            drop(namespace.run(|| open_together(NET, 1)));
+            #[expect(clippy::disallowed_methods, reason = "spreads the load over several periods")]
+            std::thread::sleep(std::time::Duration::from_millis(3));
+        }
+    });
+    let mut batches = 0;
+    while trace.accepted().len() < CONNECTIONS {
+        let mut batch = Vec::new();
+        tokio::time::timeout(TIMEOUT, trace.probes.read(&mut batch)).await.expect("events").expect("the ring");
+        batches += 1;
+        trace.add(batch);
+    }
+    let periods = tracer_system::clock::ktime().since(began).as_millis() / tracer_probes::BATCH_PERIOD.as_millis();
+    assert!(batches <= 2 * (periods + 1), "{batches} batches in {periods} periods");
+    load.await.expect("the load");
 }
 
 #[tokio::test]

@@ -531,3 +531,32 @@ async fn ignores_the_close_of_another_socket_with_the_same_cookie() {
     trace.scan_for_gone_sockets();
     assert!(!entry.load(cookie) && trace.close_of(Cookie(cookie)).first_fin == Some(FinSender::This));
 }
+
+#[tokio::test]
+async fn trap_31_a_reset_before_the_last_ack_of_a_skipped_connect_is_no_refusal() {
+    const RING_BYTES: u32 = 1 << 24;
+    let (namespace, scope) = (Namespace::new(), vec!["127.8.32.0/24".parse().expect("a network")]);
+    let mut trace = Trace::with(&namespace, &ProbeConfig { ring_bytes: RING_BYTES, scope, ..ProbeConfig::default() });
+    skip_state_changes(RING_BYTES);
+    let cookie = namespace.run(|| {
+        // Every listener accepts Fast Open without a cookie, so the server has its socket before the client's ACK.
+        sh("echo 0x603 > /proc/sys/net/ipv4/tcp_fastopen");
+        let (listener, mut client) = (TcpListener::bind("127.8.32.1:80").expect("a listener"), tcp4());
+        set_option(&client, libc::IPPROTO_TCP, libc::TCP_FASTOPEN_NO_COOKIE, 1);
+        set_option(&client, libc::IPPROTO_TCP, libc::TCP_QUICKACK, 0);
+        client
+            .send_to_with_flags(b"hello", &address("127.8.32.1:80").into(), libc::MSG_FASTOPEN)
+            .expect("a connection");
+        // The unread payload turns the close into a reset.
+        drop(listener.accept().expect("a connection"));
+        assert_eq!(client.read(&mut [0]).expect_err("a reset").kind(), std::io::ErrorKind::ConnectionReset);
+        Cookie(client.cookie().expect("a cookie"))
+    });
+    let has_ended = |event: &SocketEvent| {
+        event.socket.cookie == cookie
+            && matches!(event.change, SocketChange::Closed(_) | SocketChange::ConnectFailed { .. })
+    };
+    trace.wait_for("the client's end", |events| events.iter().any(has_ended)).await;
+    assert_eq!(trace.connect_errors(), [], "{}", trace.list());
+    assert_eq!(trace.close_of(cookie).reset, Some(Reset::Received));
+}

@@ -1,7 +1,8 @@
 //! Tests that the probes know where an HTTP/1 response ends.
 
 use super::{GET, OK, OVERFLOW, Pair, dialogue, errors, statuses, trace};
-use crate::harness::{Namespace, Trace};
+use crate::harness::{Namespace, Trace, sh};
+use std::io::{Read, Write};
 use tracer_engine::socket::{Direction, ResponseBody, SocketChange, Unfinished};
 
 const CHUNKED: &str = "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n";
@@ -96,4 +97,27 @@ async fn a_body_that_looks_like_a_pipelined_error_is_none() {
     });
     trace.wait_for_ends(2, 0).await;
     assert_eq!(errors(&trace), []);
+}
+
+/// A receiver reuses what was read at the sender. A repeated segment is not read there again, so the last one that was read
+/// belongs to another connection.
+#[tokio::test]
+async fn an_error_is_not_taken_for_the_success_that_was_sent_last() {
+    const FAILED: &[u8] = b"HTTP/1.1 503 No\r\ncontent-length: 0\r\n\r\n";
+    let namespace = Namespace::new();
+    let mut trace = Trace::of(&namespace);
+    assert_eq!(FAILED.len(), OK.len());
+    namespace.run(|| {
+        let [mut failing, mut healthy] = [(); 2].map(|()| Pair::open());
+        failing.ask(GET).answer(OK).ask(GET);
+        healthy.ask(GET).answer(OK).ask(GET);
+        let port = failing.server.local_addr().expect("an address").port();
+        sh(&format!("iptables -A INPUT -p tcp --sport {port} -j DROP"));
+        failing.server.write_all(FAILED).expect("a write");
+        healthy.answer(OK);
+        sh("iptables -F INPUT");
+        failing.client.read_exact(&mut [0; FAILED.len()]).expect("the answer");
+    });
+    trace.detach();
+    assert_eq!(statuses(&errors(&trace)), [(503, None)]);
 }

@@ -108,22 +108,41 @@ async fn the_table_of_an_older_connection_is_a_gap_until_it_has_new_entries() {
 }
 
 #[tokio::test]
-async fn a_head_of_references_costs_no_event() {
+async fn a_head_that_keeps_the_table_costs_no_event() {
     let namespace = Namespace::new();
     // The counters must not have the answers of other tests.
     let scope = vec!["127.47.0.1/32".parse().expect("a range")];
     let mut trace = Trace::with(&namespace, &tracer_probes::ProbeConfig { scope, ..Default::default() });
     let mut pair = namespace.run(|| Pair::open_at("127.47.0.1:0"));
     pair.start_http2();
-    for (stream, length) in (1..).step_by(2).zip(1..=16) {
-        let head = [&[0x88][..], &vec![0x9f; length - 1]].concat();
-        pair.ask(&call(stream)).answer(&[frame(1, 4, stream, &head), frame(0, 1, stream, b"ok")].concat());
+    let long_value = |length: u8| [&[0x0f, 0x13, length][..], &vec![b'a'; length.into()]].concat();
+    let references = (0..=16).map(|count| (vec![0x9f; count], u64::from(count == 16)));
+    let others = [
+        (&b"\x9f\x0f\x0d\x015\x9f"[..], 0),
+        (b"\x1f\x0d\x81\x6f\x0f\x2e\x00", 0),
+        (&long_value(60), 0),
+        (&long_value(61), 1),
+        // A literal for the table, one whose name is in the table, and one with a new name.
+        (b"\x9f\x5c\x011", 1),
+        (b"\x0f\x2f\x011", 1),
+        (b"\x00\x01a\x011", 1),
+        // A value that is cut off, a long reference before a literal for the table, and a new size of the table.
+        (b"\x0f\x0d\x025", 1),
+        (b"\xff\x0f\x2e\x03\x5c\x011", 1),
+        (b"\x20", 1),
+    ];
+    let mut before = 0;
+    let heads = references.chain(others.map(|(fields, events)| (fields.to_vec(), events)));
+    for (stream, (fields, events)) in (1..).step_by(2).zip(heads) {
+        let head = frame(1, 4, stream, &[&[0x88][..], &fields].concat());
+        // The PINGs move the head to other places in the probes' copy, and across its end.
+        let pings = frame(6, 1, 0, &[0; 8]).repeat(stream as usize % 17);
+        pair.ask(&call(stream)).answer(&[pings, head, frame(0, 1, stream, b"ok")].concat());
+        let emitted = trace.probes.read_counts().expect("the counters").of(EventKind::Answer).emitted;
+        assert_eq!(emitted - std::mem::replace(&mut before, emitted), events, "{fields:x?}");
     }
-    // This head ends with a literal, so the daemon needs it.
-    pair.ask(&call(99)).answer(&frame(1, 4, 99, b"\x88\x9f\x9f\x9f\x9f\x9f\x9f\x9f\x9f\x5c\x011"));
     trace.detach();
-    let emitted = trace.probes.read_counts().expect("the counters").of(EventKind::Answer).emitted;
-    assert_eq!((emitted, errors(&trace)), (1, vec![]));
+    assert_eq!(errors(&trace), []);
 }
 
 #[tokio::test]
