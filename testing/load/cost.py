@@ -56,7 +56,7 @@ class Run:
         return statistics.quantiles(self.work, n=100)[0] / statistics.quantiles(self.unix, n=100)[0]
 
     def mean_cost(self) -> float:
-        """Counts every connection by the wall clock, also the time in which the tracer's process has taken the CPU."""
+        """Counts every connection, by the wall clock. The tracer's own process usually runs on another CPU."""
         return statistics.mean(self.wall) / statistics.mean(self.unix)
 
 
@@ -93,6 +93,7 @@ class Bench:
 
     def __init__(self, lab: Lab, released: Path | None, rounds: int, seconds: float) -> None:
         self.lab, self.program, self.released, self.rounds, self.seconds = lab, lab.program, released, rounds, seconds
+        self.has_shed = False  # Whether a daemon without a budget has only counted some connections.
         self.server: Pod = lab.add_pod("web")
         self.client: Pod = lab.add_pod("client")
         # Sockets in TIME_WAIT would make each run slower than the one before.
@@ -112,6 +113,9 @@ class Bench:
             self.lab.program = program
             daemon = DaemonMeter(self.lab, *flags)
             yield daemon.pid
+            if "--pod-budget=off" in flags:
+                time.sleep(1.1)  # The status gets its counts once a second.
+                self.has_shed |= daemon.count_events("emitted") != daemon.count_events("emitted", without="shed")
             daemon.stop()
             for file in daemon.folder.glob(f"{daemon.journal.name}*"):
                 file.unlink()
@@ -168,7 +172,9 @@ class Bench:
             print(f"| {name} | {describe(ratios[name], 3)} | {describe(means[name], 3)} | {describe(own_times[name], 1)} |")
         lead = [ours / other for ours, other in zip(ratios[OURS], ratios[TCPLIFE], strict=True)]
         print(f"| {OURS}, divided by {TCPLIFE} | {describe(lead, 3)} | | | | |")
-        is_cheaper = statistics.median(own_times[UNLIMITED]) < statistics.median(own_times[TCPLIFE])
+        if self.has_shed:
+            print(f"\n{UNLIMITED} fell behind, so its own time is also that of connections that it only counted.")
+        is_cheaper = not self.has_shed and statistics.median(own_times[UNLIMITED]) < statistics.median(own_times[TCPLIFE])
         return statistics.median(ratios[OURS]) >= STORM_MIN_RATIO and find_interval(lead)[0] > 1 and is_cheaper
 
     def measure_packets(self, work: str) -> bool:

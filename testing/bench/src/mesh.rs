@@ -45,6 +45,9 @@ const SECONDS: u32 = 4;
 /// The half seconds in which a daemon finishes the flows of a work.
 const REPORT_PAUSES: usize = 5;
 
+/// The type of the programs that the daemon runs itself. Their time is part of the daemon's.
+const SCANS: u64 = 17;
+
 /// The columns of a measurement. The times are in microseconds.
 const DAEMON: usize = 0;
 const PROBES: usize = 1;
@@ -121,7 +124,7 @@ pub(crate) fn run_mesh_bench(workspace: &Workspace, args: &MeshBenchArgs) -> Res
 fn measure(mesh: &RunningMesh, daemon: &Daemon, work: Work, idle: &Costs) -> Result<Costs> {
     let read = || {
         let (own, proxies) = (read_cpu_time(daemon.pid())?, mesh.read_proxy_time()?);
-        let (probes, wakeups) = (read_program_time(daemon.pid(), |_| true)?, count_wakeups(daemon.pid())?);
+        let (probes, wakeups) = (read_program_time(daemon.pid(), |kind| kind != SCANS)?, count_wakeups(daemon.pid())?);
         anyhow::Ok([
             own.as_secs_f64() * 1e6,
             probes as f64 / 1e3,
@@ -180,9 +183,10 @@ fn add_rows(report: &mut BenchReport, work: Work, costs: &[Vec<Costs>; 2]) {
 
 /// The probes run in the processes whose packets they read, so the time of the sidecars is taken without all of theirs.
 fn compare_with_proxies(report: &mut BenchReport, costs: &[Vec<Costs>; 2], access_logs: Figure) {
-    let share = |of: &Costs| [100.0 * (of[DAEMON] + of[PROBES]) / (of[PROXIES] - of[PROBES])];
+    let of_proxies = |of: &Costs| of[PROXIES] - of[PROBES];
+    let share = |of: &Costs| [100.0 * (of[DAEMON] + of[PROBES]) / of_proxies(of)];
     let shares = costs.each_ref().map(|rounds| rounds.iter().map(share).collect::<Vec<_>>());
-    report.add("request of the mix: time of both sidecars", "us", Figure::new(column(&costs[0], PROXIES)));
+    report.add("request of the mix: time of both sidecars", "us", Figure::new(costs[0].iter().map(of_proxies)));
     add_both(report, ("daemon and probes, of the sidecars' time", "%", Some(Bound::AtMost(1.0))), &shares, 0);
     let least = Bound::AtLeast(Figure::new(column(&shares[0], 0)).median());
     report.add_with_bound("access logs, of the sidecars' time", "%", access_logs, least);

@@ -8,6 +8,7 @@
 //! requests it received.
 
 pub mod client;
+pub mod requests;
 pub mod server;
 pub mod session;
 

@@ -5,7 +5,6 @@
 pub mod grpc;
 pub mod keep_alive;
 pub mod lookups;
-pub mod requests;
 
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream};
 use std::sync::mpsc::sync_channel;

@@ -83,7 +83,9 @@ fn a_connection_through_sidecars_needs_few_allocations() {
     for (load, most) in LOADS.into_iter().zip([26, 26]) {
         let (cluster, inputs) = list_inputs(load, FLOWS);
         let (mut engine, before) = (start_engine(&cluster, 256 * MIB), ALLOCATIONS.get());
-        inputs.into_iter().for_each(|input| engine.handle(input, &mut drop));
+        for input in inputs {
+            engine.handle(input, &mut drop);
+        }
         settle(&mut engine, &mut drop);
         let each = (ALLOCATIONS.get() - before) / FLOWS as u64;
         assert!(each <= most, "{}: {each}", load.0);

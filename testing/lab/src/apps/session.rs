@@ -54,7 +54,7 @@ impl SessionArgs {
     }
 }
 
-pub(crate) fn request_status(stream: &mut BufReader<TcpStream>, host: &str, path: &str) -> Option<String> {
+pub(super) fn request_status(stream: &mut BufReader<TcpStream>, host: &str, path: &str) -> Option<String> {
     stream.get_mut().write_all(format!("GET {path} HTTP/1.1\r\nhost: {host}\r\n\r\n").as_bytes()).ok()?;
     let head: Vec<_> = stream.lines().map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
     let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok())?;
@@ -62,7 +62,7 @@ pub(crate) fn request_status(stream: &mut BufReader<TcpStream>, host: &str, path
     head.first()?.split(' ').nth(1).map(str::to_owned)
 }
 
-pub(crate) fn request_echo(stream: &mut BufReader<TcpStream>) -> Option<String> {
+pub(super) fn request_echo(stream: &mut BufReader<TcpStream>) -> Option<String> {
     let mut payload = token_payload(0);
     stream.get_mut().write_all(&payload).ok()?;
     stream.read_exact(&mut payload).ok().map(|()| "echo".to_owned())

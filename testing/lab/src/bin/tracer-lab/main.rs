@@ -13,12 +13,12 @@ use anyhow::Result;
 use clap::{Args, Parser, Subcommand};
 use serde_json::json;
 use tracer_lab::apps::client;
+use tracer_lab::apps::requests::RequestArgs;
 use tracer_lab::apps::server::ServerArgs;
 use tracer_lab::apps::session::SessionArgs;
 use tracer_lab::cluster::{Cluster, ClusterOptions, NodeArgs, PodNetwork, REGISTRY_ADDRESS, RuncArgs};
 use tracer_lab::traffic::grpc::GrpcArgs;
 use tracer_lab::traffic::keep_alive::KeepAliveArgs;
-use tracer_lab::traffic::requests::RequestArgs;
 use tracer_lab::ztunnel::ZtunnelArgs;
 use tracer_lab::{PodExecArgs, traffic};
 

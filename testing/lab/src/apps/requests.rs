@@ -9,7 +9,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use serde_json::json;
 
-use crate::apps::session::{request_echo, request_status};
+use super::session::{request_echo, request_status};
 use crate::clock;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
