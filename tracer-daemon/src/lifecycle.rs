@@ -5,9 +5,13 @@
 //! still processed.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::mem::ManuallyDrop;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
+use tokio::runtime::Runtime;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -29,6 +33,20 @@ pub async fn wait_for_standstill(read_progress: impl Fn() -> u64) {
         unchanged = if progress == last { unchanged + 1 } else { 0 };
         last = progress;
     }
+}
+
+/// Starts a thread with a runtime of its own. If that fails, the runtime is leaked, because dropping it in a task panics.
+pub(crate) fn spawn_with_runtime(
+    name: &str,
+    runtime: Runtime,
+    work: impl FnOnce(&Runtime) + Send + 'static,
+) -> io::Result<JoinHandle<()>> {
+    let runtime = ManuallyDrop::new(runtime);
+    thread::Builder::new().name(name.to_owned()).spawn(move || {
+        let runtime = ManuallyDrop::into_inner(runtime);
+        work(&runtime);
+        runtime.shutdown_background();
+    })
 }
 
 /// A signal that asks the daemon to take no new events, facts or connections. All clones share one state.

@@ -7,7 +7,7 @@ use aya_ebpf::bindings::{BPF_F_NO_PREALLOC, BPF_NOEXIST};
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::{Array, HashMap};
 use tracer_common::budget::{Budget, MAX_OWNERS, OwnerKey, PEER_SLOTS, SAVED_SECONDS, shed};
-use tracer_common::{SocketInfo, counter, kind};
+use tracer_common::{SocketInfo, counter, kind, socket_flags};
 
 use crate::live_sockets::{TrackedSocket, argument};
 use crate::ring::{self, EventContext};
@@ -126,6 +126,9 @@ pub fn add(budget: &mut Budget, count: usize) {
 pub extern "C" fn charge_connection(socket: *mut TrackedSocket, at: u64) -> u32 {
     let Some(socket) = argument(socket) else { return 0 };
     let Some(budget) = find(&socket.info) else { return 0 };
+    if budget.second == 0 {
+        socket.info.flags |= socket_flags::FIRST_OF_CONTAINER;
+    }
     renew(budget, at);
     let has_credit = budget.credit > 0 || POD_BUDGET.load() == 0;
     if has_credit && (budget.connections < LEAST || budget.connections < backlog_limit()) {

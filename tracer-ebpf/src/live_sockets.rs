@@ -485,9 +485,9 @@ pub fn find_older(address: u64) -> Option<&'static mut TrackedSocket> {
 #[inline(always)]
 pub fn forget(socket: &TrackedSocket) {
     if socket.cookie & ASSIGNED_COOKIE == 0 {
-        remove(socket.cookie)
+        remove(socket.cookie);
     } else {
-        remove_hashed(socket.address, &OLDER_COUNT)
+        remove_hashed(socket.address, &OLDER_COUNT);
     }
 }
 

@@ -8,7 +8,7 @@ use aya_ebpf::bindings::{BPF_RB_AVAIL_DATA, BPF_RB_FORCE_WAKEUP, BPF_RB_NO_WAKEU
 use aya_ebpf::helpers::bpf_ktime_get_ns;
 use aya_ebpf::macros::map;
 use aya_ebpf::maps::{PerCpuArray, RingBuf};
-use tracer_common::{Event, EventHeader, OpenBody, SocketInfo, WAKEUP_PERIOD_NS, counter, kind};
+use tracer_common::{Event, EventHeader, OpenBody, SocketInfo, WAKEUP_PERIOD_NS, counter, kind, socket_flags};
 
 /// The events. The daemon sets the size (`ProbeConfig::ring_bytes`).
 #[map]
@@ -65,7 +65,9 @@ impl EventContext<'_> {
         };
         let is_filled = fill(MaybeUninit::as_mut_ptr(&mut record));
         if is_filled {
-            record.submit(wakeup_flag(self.at));
+            let is_opening = kind == kind::CONNECT || kind == kind::ACCEPT;
+            let is_urgent = is_opening && self.socket.flags & socket_flags::FIRST_OF_CONTAINER != 0;
+            record.submit(if is_urgent { u64::from(BPF_RB_FORCE_WAKEUP) } else { wakeup_flag(self.at) });
         } else {
             increment(counter::LOST + kind);
             record.discard(u64::from(BPF_RB_NO_WAKEUP));

@@ -15,6 +15,7 @@ use crate::kernel_structs::tcp_state::{CLOSE, LISTEN, SYN_RECV, SYN_SENT};
 use crate::kernel_structs::{Sock, is_socket_alive, is_socket_alive_by_ports};
 use crate::live_sockets::{self, NewSocket, TrackedSocket, argument};
 use crate::ring::{self, EventContext};
+use crate::untracked::{self, note_untracked};
 use crate::{budget, closing, is_idle, older};
 
 /// `struct bpf_iter_meta`, which is part of the kernel's ABI.
@@ -91,6 +92,8 @@ fn report_open_socket(meta: *const IteratorMeta, sk: Sock) {
     }
     if let Some(entry) = if existing_cookie == 0 { socket.insert_older(cookie) } else { socket.insert(cookie) } {
         entry.dialogue.client = body.client;
+    } else {
+        note_untracked(&raw mut socket.info, untracked::OPENED);
     }
 }
 

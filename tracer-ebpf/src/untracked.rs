@@ -26,7 +26,7 @@ pub extern "C" fn note_untracked(socket: *mut SocketInfo, change: u32) -> u32 {
     let by = match change {
         LEFT if has_any => u64::MAX,
         LEFT => return 0,
-        // A socket that is older than the probes has not been counted.
+        // An older socket that the scan at the start has missed was not counted.
         USED => u64::from(!has_any),
         _ => 1,
     };

@@ -204,6 +204,9 @@ pub mod socket_flags {
     pub const UNREAD: u32 = 4;
     /// The probes saw the address that the application gave to connect(2), and it is the remote address.
     pub const AS_DIALLED: u32 = 8;
+    /// The first socket of its container. The daemon must find the container's cgroup before it ends, so the socket's connect
+    /// or accept wakes the daemon at once.
+    pub const FIRST_OF_CONTAINER: u32 = 16;
 }
 
 /// The group of Istio's proxies. In the interception mode TPROXY, a sidecar runs as root, and always with this group.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tracer_engine::socket::KernelEvent;
 use tracer_istio::net::Ktime;
+use tracer_system::clock;
 
 const TABLE_SIZE: &str = "/proc/sys/net/netfilter/nf_conntrack_max";
 
@@ -66,10 +67,11 @@ impl ConntrackWatch {
             KernelEvent::Dropped(dropped) if dropped.reason == "NETFILTER_DROP" => Some((position, dropped.at)),
             _ => None,
         })?;
-        if self.checked.is_some_and(|checked| at.since(checked) < MIN_INTERVAL) {
+        let now = clock::ktime();
+        if self.checked.is_some_and(|checked| now.since(checked) < MIN_INTERVAL) {
             return None;
         }
-        self.checked = Some(at);
+        self.checked = Some(now);
         Some((position, at, self.check()?))
     }
 

@@ -74,9 +74,9 @@ pub struct ProbeConfig {
     /// The connections a second that the probes describe for one container. They only count further healthy ones.
     /// `None`: they do so only while the ring buffer has a backlog.
     pub pod_budget: Option<u32>,
-    /// Whether to keep tracked sockets in an array. This needs a kernel whose JIT has compare-and-swap. If false, a
-    /// hash map is used instead, which costs more processor time.
-    pub array: bool,
+    /// The largest length of the array of tracked sockets, which takes its memory at the start. A socket whose slot is in use
+    /// goes to a hash map, which costs more processor time. It must be 0 if the kernel's JIT lacks compare-and-swap.
+    pub max_slots: u32,
     /// Address ranges to trace from the start. `Probes::take_scope` allows later changes.
     pub scope: Vec<IpNet>,
     /// The cgroups to trace from the start. Without cgroups and without address ranges, everything is traced.
@@ -157,7 +157,7 @@ impl Default for ProbeConfig {
             sheds_on_backlog: true,
             max_sockets: 65_536,
             pod_budget: Some(2000),
-            array: requirements::has_compare_and_swap(),
+            max_slots: if requirements::has_compare_and_swap() { 8192 } else { 0 },
             scope: Vec::new(),
             node_cgroups: None,
             idle: false,

@@ -42,8 +42,6 @@ const SLICES: u32 = 16;
 /// the socket's id. With the number 1 and the mask 0, this is never true.
 const EMPTY_SLICE: [u64; 2] = [1, 0];
 
-/// The largest length of the array of sockets. Unlike the overflow map, it takes its memory at the start.
-const MAX_SLOTS: u32 = 1 << 13;
 /// A larger budget would overflow the probes' sums.
 const MAX_POD_BUDGET: u32 = 10_000_000;
 
@@ -321,8 +319,8 @@ fn load_object(config: &ProbeConfig, layout: &KernelLayout) -> Result<Ebpf, Prob
     //
     // One network namespace can use four fifths of `OVERFLOW` (`live_sockets.rs` in tracer-ebpf), and may have all sockets.
     let overflow = sockets.saturating_add(sockets / 4);
-    let slots = if config.array { sockets.min(MAX_SLOTS).next_power_of_two() } else { 1 };
-    let mask = if config.array { slots - 1 } else { NO_SOCKET_ARRAY };
+    let slots = sockets.min(config.max_slots).next_power_of_two();
+    let mask = if config.max_slots > 0 { slots - 1 } else { NO_SOCKET_ARRAY };
     loader.map_max_entries("EVENTS", config.ring_bytes);
     loader.map_max_entries("LIVE", slots);
     loader.map_max_entries("OVERFLOW", overflow);

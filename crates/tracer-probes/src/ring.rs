@@ -147,6 +147,8 @@ impl EventRing {
     /// Waits for records and appends the events of a batch. Healthy HTTP/2 answers give none.
     pub(super) async fn read(&mut self, out: &mut Vec<KernelEvent>) -> Result<(), ProbeError> {
         if self.has_more {
+            // The runtime's timers advance only while this task yields.
+            tokio::task::yield_now().await;
             self.take_batch(out);
             return Ok(());
         }

@@ -2,13 +2,13 @@
 
 use super::engine::EngineMessage;
 use super::status::DaemonStatus;
-use crate::lifecycle::{ReadinessBlock, StopSignal};
+use crate::lifecycle::{ReadinessBlock, StopSignal, spawn_with_runtime};
 use crate::sink::kubernetes_events::{EventCorrelator, InvolvedObject, RejectionEvent};
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::runtime::Builder;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
@@ -189,7 +189,7 @@ impl ClusterForwarder {
         let runtime = Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
         let runtime = runtime.map_err(CommandError::unavailable)?;
         let (sender, result) = oneshot::channel();
-        let thread = thread::Builder::new().name("cluster".to_owned()).spawn(move || {
+        let thread = spawn_with_runtime("cluster", runtime, move |runtime| {
             runtime.block_on(async {
                 let connected = tokio::select! {
                     () = stop.wait() => return,
@@ -204,7 +204,6 @@ impl ClusterForwarder {
                     Err(error) => drop(sender.send(Err(error))),
                 }
             });
-            runtime.shutdown_background();
         });
         Ok((thread.map_err(CommandError::unavailable)?, ConnectResult(result)))
     }

@@ -6,7 +6,7 @@ use super::cluster::ToCluster;
 use super::lag::{LagWatch, find_progress};
 use super::scope::ScopeUpdater;
 use super::status::DaemonStatus;
-use crate::lifecycle::ReadinessBlock;
+use crate::lifecycle::{ReadinessBlock, spawn_with_runtime};
 use crate::memory_plan::{MemoryGovernor, MemoryPlan};
 use crate::server::socket::EngineQuestion;
 use crate::sink::RecordHub;
@@ -16,7 +16,7 @@ use crate::sink::otlp::RecordExporter;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::runtime::Builder;
 use tokio::sync::Notify;
@@ -139,7 +139,7 @@ impl EngineThread {
     pub(super) fn start(mut self, mut messages: Receiver<EngineMessage>) -> io::Result<JoinHandle<()>> {
         // A timer of the shared runtime would wake one of its workers whenever it is set.
         let runtime = Builder::new_current_thread().enable_time().build()?;
-        thread::Builder::new().name("engine".to_owned()).spawn(move || {
+        spawn_with_runtime("engine", runtime, move |runtime| {
             self.trim_memory();
             loop {
                 if let Ok(message) = messages.try_recv() {

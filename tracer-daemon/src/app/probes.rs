@@ -2,10 +2,10 @@
 
 use super::engine::EngineMessage;
 use super::status::DaemonStatus;
-use crate::lifecycle::StopSignal;
+use crate::lifecycle::{StopSignal, spawn_with_runtime};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{io, thread};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::mpsc::Sender;
 use tokio::sync::{Notify, oneshot};
@@ -28,7 +28,7 @@ impl ProbeThread {
     pub(super) fn start() -> io::Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let (handle, (alive, ended)) = (runtime.handle().clone(), oneshot::channel());
-        thread::Builder::new().name("probes".to_owned()).spawn(move || drop(runtime.block_on(ended)))?;
+        spawn_with_runtime("probes", runtime, |runtime| drop(runtime.block_on(ended)))?;
         Ok(Self { runtime: handle, _alive: alive })
     }
 
@@ -50,16 +50,16 @@ pub(super) struct ProbeForwarder {
     catch_up: Arc<Notify>,
     /// The total number of lost events, as last reported to the engine.
     lost: u64,
-    counted_at: Ktime,
+    lost_at: Ktime,
     /// Whether events were lost since the last sweep was scheduled.
     needs_sweep: bool,
     /// The messages whose events are read, and wait until the ring buffer is empty.
     held: Vec<Vec<KernelEvent>>,
 }
 
-/// While events arrive, the count of lost ones is read with the first batch after this time. The engine must know of lost
-/// events before it makes a verdict, so the time is much shorter than the verdict deadline (2 s by default).
-const LOSS_INTERVAL: Duration = Duration::from_millis(180);
+/// The count of lost events is read after each batch, unless a loss was found within this time. Each loss gets a notice in
+/// the journal, and a flood has a hundred batches a second.
+const LOSS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The interval at which the probes' counts of dropped packets and their DNS answers are read, and at which the status gets
 /// the counts of events. The probes keep them in the kernel between two reads.
@@ -92,8 +92,8 @@ impl ProbeForwarder {
         status: Arc<DaemonStatus>,
         catch_up: Arc<Notify>,
     ) -> Self {
-        let counted_at = clock::ktime();
-        Self { probes, conntrack, engine, status, catch_up, lost: 0, counted_at, needs_sweep: false, held: Vec::new() }
+        let lost_at = Ktime::default();
+        Self { probes, conntrack, engine, status, catch_up, lost: 0, lost_at, needs_sweep: false, held: Vec::new() }
     }
 
     /// Runs until `stop` is set. Then it detaches the probes, and sends the events that are left in the ring buffer.
@@ -126,7 +126,7 @@ impl ProbeForwarder {
                     self.hold(&mut events);
                     if self.held.len() >= if self.probes.is_drained() { 1 } else { MAX_HELD } {
                         self.send_held().await;
-                        if clock::ktime().since(self.counted_at) >= LOSS_INTERVAL {
+                        if clock::ktime().since(self.lost_at) >= LOSS_INTERVAL {
                             self.forward_losses().await?;
                         }
                     }
@@ -244,11 +244,10 @@ impl ProbeForwarder {
     /// Sends the number of newly lost events. Call this after the held events are sent, so that the loss also counts for
     /// the flows that begin in them.
     async fn forward_losses(&mut self) -> Result<EventCounts, ProbeError> {
-        self.counted_at = clock::ktime();
         let counts = self.probes.read_counts()?;
         let count = counts.lost().saturating_sub(self.lost);
         if count > 0 {
-            (self.lost, self.needs_sweep) = (counts.lost(), true);
+            (self.lost, self.lost_at, self.needs_sweep) = (counts.lost(), clock::ktime(), true);
             warn!("lost {count} kernel events; some flows may be missing or undetermined");
             self.publish(&counts);
             if self.engine.send(EngineMessage::Lost(count)).await.is_err() {

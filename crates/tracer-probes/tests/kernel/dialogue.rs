@@ -305,6 +305,22 @@ async fn trap_24_the_ports_change_when_conntrack_forgets_a_connection() {
 }
 
 #[tokio::test]
+async fn counts_older_sockets_without_room_as_untracked() {
+    // A socket has the array's one slot only if the probes of another test have given it a cookie.
+    for (max_sockets, expected) in [(1, 4..=5), (64, 0..=0)] {
+        let namespace = Namespace::new();
+        let _pairs = namespace.run(|| [(); 3].map(|()| Pair::open_at("127.47.0.44:0")));
+        let scope = vec!["127.47.0.44/32".parse().expect("a range")];
+        let mut trace = Trace::with(&namespace, &ProbeConfig { scope, max_sockets, ..ProbeConfig::default() });
+        trace.probes.read_open_sockets(&mut Vec::new()).expect("the open files");
+        let events = trace.probes.take_shed_counts(clock::ktime()).expect("the counts");
+        let count = |event| if let KernelEvent::Shed(own) = event { own.counts.untracked } else { 0 };
+        let untracked: u64 = events.into_iter().map(count).sum();
+        assert!(expected.contains(&untracked), "{untracked} with room for {max_sockets}");
+    }
+}
+
+#[tokio::test]
 async fn counts_untracked_sockets_until_they_close_or_find_room() {
     let namespace = Namespace::new();
     let scope = vec!["127.47.0.4/32".parse().expect("a range")];

@@ -267,7 +267,8 @@ impl Trace {
 pub(crate) fn isolated_trace(net: u8, max_sockets: u32) -> (Namespace, Trace) {
     let namespace = Namespace::new();
     let scope = vec![format!("127.8.{net}.0/24").parse().expect("a network")];
-    let trace = Trace::with(&namespace, &ProbeConfig { max_sockets, scope, ..ProbeConfig::default() });
+    let trace =
+        Trace::with(&namespace, &ProbeConfig { max_sockets, max_slots: max_sockets, scope, ..ProbeConfig::default() });
     (namespace, trace)
 }
 

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::net::{TcpListener, TcpStream};
 
 use tracer_engine::socket::{ConnectError, SocketChange};
-use tracer_probes::{EventKind, ProbeConfig};
+use tracer_probes::{BATCH_PERIOD, EventKind, ProbeConfig};
 
 use crate::dialogue::stay_silent;
 use crate::harness::{Namespace, TIMEOUT, Trace, assert_conserved, isolated_trace};
@@ -94,7 +94,7 @@ async fn loses_nothing_if_the_ring_has_room() {
 
 #[tokio::test]
 async fn a_full_socket_map_costs_only_first_bytes() {
-    const NET: u8 = 16;
+    const NET: u8 = 63;
     let (namespace, mut trace) = isolated_trace(NET, 1);
     namespace.run(|| {
         // The last sockets are from a later jiffy than the first, and must still not look like missed accepts.
@@ -230,6 +230,21 @@ async fn an_event_read_before_its_wakeup_does_not_hide_later_ones() {
     }
 }
 
+#[tokio::test]
+async fn only_the_first_socket_of_a_container_has_a_wakeup_of_its_own() {
+    const NET: u8 = 62;
+    let ((first, mut trace), second) = (isolated_trace(NET, 1024), Namespace::new());
+    let began = tracer_system::clock::ktime();
+    let mut held = first.run(|| open_together(NET, 1));
+    trace.wait_for("an accept", |events| events.len() == 2).await;
+    for is_first in [true, false] {
+        held.extend(second.run(|| open_together(NET, 1)));
+        let is_woken = tokio::time::timeout(BATCH_PERIOD / 10, trace.probes.read(&mut Vec::new())).await.is_ok();
+        let has_period_ended = tracer_system::clock::ktime().since(began) >= BATCH_PERIOD;
+        assert!(is_woken == is_first || is_woken && has_period_ended, "{is_first}");
+    }
+}
+
 /// A slower machine only gives a longer time, and so a higher limit.
 #[tokio::test]
 async fn a_steady_load_is_read_in_at_most_two_batches_a_period() {
@@ -251,7 +266,7 @@ async fn a_steady_load_is_read_in_at_most_two_batches_a_period() {
         batches += 1;
         trace.add(batch);
     }
-    let periods = tracer_system::clock::ktime().since(began).as_millis() / tracer_probes::BATCH_PERIOD.as_millis();
+    let periods = tracer_system::clock::ktime().since(began).as_millis() / BATCH_PERIOD.as_millis();
     assert!(batches <= 2 * (periods + 1), "{batches} batches in {periods} periods");
     load.await.expect("the load");
 }
@@ -274,12 +289,12 @@ async fn reports_all_sockets_of_a_deleted_namespace() {
 }
 
 /// The probes normally track sockets in an array, which needs the compare-and-swap instruction. If the kernel's eBPF
-/// JIT compiler lacks this instruction, the probes use only a hash map (`array: false`).
+/// JIT compiler lacks this instruction, the probes use only a hash map (`max_slots: 0`).
 #[tokio::test]
 async fn tracks_all_sockets_without_the_array() {
     const PAIRS: usize = 50;
     let namespace = Namespace::new();
-    let mut trace = Trace::with(&namespace, &ProbeConfig { array: false, ..ProbeConfig::default() });
+    let mut trace = Trace::with(&namespace, &ProbeConfig { max_slots: 0, ..ProbeConfig::default() });
     namespace.run(|| open_one_by_one(PAIRS));
     trace.wait_for_ends(2 * PAIRS, 0).await;
     trace.detach();

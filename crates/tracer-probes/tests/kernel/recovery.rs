@@ -181,14 +181,14 @@ async fn recovers_an_opening_at_the_close() {
     let (client, _) = connection.cookies();
     connection.send_payload().await;
     connection.clear_opened(client);
-    SockRef::from(&connection.server).set_linger(Some(Duration::ZERO)).expect("an option");
-    let TracedConnection { mut trace, opened, server, client: _open, .. } = connection;
-    drop(server);
+    SockRef::from(&connection.client).set_linger(Some(Duration::ZERO)).expect("an option");
+    let TracedConnection { mut trace, opened, server: _open, client: closing, .. } = connection;
+    drop(closing);
     trace.wait_for_ends(2, 0).await;
     let connects: Vec<_> = trace.connected().into_iter().map(handshake).collect();
     assert_eq!(connects, [handshake(&opened.0); 2]);
     let close = trace.close_of(client);
-    assert_eq!((close.opened, close.sent, close.reset), (None, 5, Some(Reset::Received)));
+    assert_eq!((close.opened, close.sent, close.reset), (None, 5, Some(Reset::Sent)));
 }
 
 #[tokio::test]
@@ -465,7 +465,7 @@ fn open_connection(namespace: &Namespace, net: u8) -> (TcpStream, TcpStream) {
 
 #[tokio::test]
 async fn trap_20_reports_a_socket_without_a_close_event_as_gone() {
-    const NET: u8 = 13;
+    const NET: u8 = 16;
     let (namespace, mut trace, mut entry) = trace_with_map(NET);
     let held = open_connection(&namespace, NET);
     let closed = open_connection(&namespace, NET);
