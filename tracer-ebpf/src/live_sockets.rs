@@ -48,6 +48,12 @@ static LIVE_MASK: Global<u32> = Global::new(NO_SOCKET_ARRAY);
 #[map]
 static OVERFLOW: HashMap<u64, TrackedSocket> = HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC);
 
+/// The keys of `OVERFLOW`, as far as they fit, and their number. A pass over a hash map also takes time for each empty bucket,
+/// so the scans use this small map while it is complete.
+#[map]
+static OVERFLOW_KEYS: HashMap<u64, u8> = HashMap::with_max_entries(8192, BPF_F_NO_PREALLOC);
+static KEY_COUNT: SharedWord = SharedWord::new(0);
+
 /// Capacity of `OVERFLOW`.
 #[unsafe(no_mangle)]
 static MAX_OVERFLOW: Global<u32> = Global::new(0);
@@ -420,6 +426,9 @@ extern "C" fn insert_overflow(key: *mut u64, netns: u32) -> u32 {
         return 0;
     }
     add_to_share(1, netns);
+    if OVERFLOW_KEYS.insert(key, 0, u64::from(BPF_NOEXIST)).is_ok() {
+        KEY_COUNT.add(1);
+    }
     1
 }
 
@@ -447,6 +456,9 @@ fn remove_hashed(key: u64, count: &SharedWord) {
     if OVERFLOW.remove(key).is_ok() {
         count.add(u64::MAX);
         add_to_share(u64::MAX, netns);
+        if OVERFLOW_KEYS.remove(key).is_ok() {
+            KEY_COUNT.add(u64::MAX);
+        }
     }
 }
 
@@ -496,20 +508,42 @@ fn count_hashed() -> u64 {
     OVERFLOW_COUNT.read().wrapping_add(OLDER_COUNT.read())
 }
 
-/// Calls `callback` for each slot of the array and each entry of `OVERFLOW`, whose empty buckets cost time too.
-///
-/// # Safety
-/// `callback` must be a callback of `bpf_for_each_map_elem` that takes `context`.
+/// A scan of the tracked sockets.
+pub trait Scan {
+    /// Also gets the free slots of the array.
+    fn visit(&mut self, socket: &mut TrackedSocket);
+}
+
 #[inline(always)]
-pub unsafe fn visit_all<T>(callback: *mut c_void, context: &mut T) {
-    let context = (&raw mut *context).cast();
-    // SAFETY: the caller's promise.
-    unsafe {
-        bpf_for_each_map_elem((&raw const LIVE).cast_mut().cast(), callback, context, 0);
-        if count_hashed() != 0 {
-            bpf_for_each_map_elem((&raw const OVERFLOW).cast_mut().cast(), callback, context, 0);
-        }
+pub fn visit_all<S: Scan>(scan: &mut S) {
+    let mut pass = |map: *const c_void, callback: *mut c_void| {
+        // SAFETY: the callback fits the map, and `scan` lives during the call.
+        unsafe { bpf_for_each_map_elem(map.cast_mut(), callback, (&raw mut *scan).cast(), 0) };
+    };
+    pass((&raw const LIVE).cast(), visit_entry::<S> as *mut c_void);
+    if count_hashed() == KEY_COUNT.read() {
+        pass((&raw const OVERFLOW_KEYS).cast(), visit_key::<S> as *mut c_void);
+    } else {
+        pass((&raw const OVERFLOW).cast(), visit_entry::<S> as *mut c_void);
     }
+}
+
+/// The result 0 continues the pass.
+extern "C" fn visit_entry<S: Scan>(
+    _: *const c_void,
+    _: *const c_void,
+    socket: &mut TrackedSocket,
+    scan: &mut S,
+) -> i64 {
+    scan.visit(socket);
+    0
+}
+
+extern "C" fn visit_key<S: Scan>(_: *const c_void, key: &u64, _: *const c_void, scan: &mut S) -> i64 {
+    if let Some(socket) = OVERFLOW.get_ptr_mut(key).and_then(argument) {
+        scan.visit(socket);
+    }
+    0
 }
 
 /// Recent sockets that `connection::adopt_open` found out of scope, by the low bits of their cookies. Their later packets cost one

@@ -13,7 +13,7 @@ use tracer_common::{ASSIGNED_COOKIE, Event, OpenBody, counter, kind};
 
 use crate::kernel_structs::tcp_state::{CLOSE, LISTEN, SYN_RECV, SYN_SENT};
 use crate::kernel_structs::{Sock, is_socket_alive, is_socket_alive_by_ports};
-use crate::live_sockets::{self, NewSocket, TrackedSocket, argument};
+use crate::live_sockets::{self, NewSocket, Scan, TrackedSocket, argument};
 use crate::ring::{self, EventContext};
 use crate::untracked::{self, note_untracked};
 use crate::{budget, closing, is_idle, older};
@@ -135,26 +135,19 @@ pub fn gone_sockets(ctx: RawTracePointContext) -> i32 {
         return 0;
     }
     let mut slice = ScanSlice { number: ctx.arg(0), mask: ctx.arg(1), gone: 0 };
-    // SAFETY: `check_socket` takes a `ScanSlice`.
-    unsafe { live_sockets::visit_all(check_socket as *mut c_void, &mut slice) };
+    live_sockets::visit_all(&mut slice);
     slice.gone as i32
 }
 
-/// Always returns 0, so that `bpf_for_each_map_elem` continues with the next element.
-extern "C" fn check_socket(
-    _map: *const c_void,
-    _key: *const c_void,
-    element: *mut TrackedSocket,
-    slice: *mut ScanSlice,
-) -> i64 {
-    // SAFETY: the verifier knows both types.
-    let (cookie, mask, number) =
-        unsafe { (read_volatile(&raw const (*element).cookie), (*slice).mask, (*slice).number) };
-    if cookie != 0 && cookie != live_sockets::BUSY && cookie & mask == number {
-        // SAFETY: as above.
-        unsafe { (*slice).gone += u64::from(check_closed(element)) };
+impl Scan for ScanSlice {
+    #[inline(always)]
+    fn visit(&mut self, socket: &mut TrackedSocket) {
+        // SAFETY: a reference is valid.
+        let cookie = unsafe { read_volatile(&raw const socket.cookie) };
+        if cookie != 0 && cookie != live_sockets::BUSY && cookie & self.mask == self.number {
+            self.gone += u64::from(check_closed(socket));
+        }
     }
-    0
 }
 
 /// Reports the close of a socket that is gone, and returns 1 if it did. For a live socket, this costs only two or three

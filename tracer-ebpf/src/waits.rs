@@ -4,7 +4,6 @@
 //! A connection that hangs has no packets. So the daemon runs a scan of the tracked sockets every two seconds. The scan also
 //! reports the closes that are late (`closing`), and older connections that cannot be read.
 
-use core::ffi::c_void;
 use core::ptr::read_volatile;
 
 use aya_ebpf::macros::raw_tracepoint;
@@ -16,7 +15,7 @@ use tracer_common::{Event, kind};
 
 use crate::answers::{excess, open_requests, ticks_since, to_ticks};
 use crate::kernel_structs::read_progress;
-use crate::live_sockets::{self, BUSY, PayloadReader, TrackedSocket};
+use crate::live_sockets::{self, BUSY, PayloadReader, Scan, TrackedSocket};
 use crate::ring::{self, EventContext};
 use crate::{budget, closing, is_idle, older, socket_scan};
 
@@ -149,32 +148,34 @@ pub fn waiting_requests(_ctx: RawTracePointContext) -> i32 {
     }
     let mut scan = WaitScan { now: to_ticks(ring::now()), client: RECEIVED + 1 };
     HAS_FOUND_HANG.write(0);
-    scan_sockets(&mut scan);
+    live_sockets::visit_all(&mut scan);
     if HAS_FOUND_HANG.read() != 0 {
         scan.client = SENT + 1;
-        scan_sockets(&mut scan);
+        live_sockets::visit_all(&mut scan);
     }
     0
 }
 
-#[inline(always)]
-fn scan_sockets(scan: &mut WaitScan) {
-    // SAFETY: `check_wait` takes a `WaitScan`.
-    unsafe { live_sockets::visit_all(check_wait as *mut c_void, scan) };
+impl Scan for WaitScan {
+    #[inline(always)]
+    fn visit(&mut self, socket: &mut TrackedSocket) {
+        check_wait(socket, self);
+    }
 }
 
-extern "C" fn check_wait(_: *const c_void, _: *const c_void, socket: &mut TrackedSocket, scan: &WaitScan) -> i64 {
+#[inline(always)]
+fn check_wait(socket: &mut TrackedSocket, scan: &WaitScan) {
     // SAFETY: a reference is valid.
     let cookie = unsafe { read_volatile(&raw const socket.cookie) };
     if cookie == 0 || cookie == BUSY {
-        return 0;
+        return;
     }
     if closing::is_ending(socket) || socket.is_opening() {
         socket_scan::check_closed(socket);
-        return 0;
+        return;
     }
     if socket.dialogue.client == 0 {
-        return 0;
+        return;
     }
     let now = scan.now;
     if older::is_unrecognized(socket) {
@@ -190,11 +191,11 @@ extern "C" fn check_wait(_: *const c_void, _: *const c_void, socket: &mut Tracke
     let is_wanted = u32::from(socket.dialogue.client) == scan.client;
     let mut reading = reading::UNKNOWN;
     if is_server(socket) {
-        let Some(unread_for) = is_wanted.then(|| find_unread_time(socket, now)).flatten() else { return 0 };
+        let Some(unread_for) = is_wanted.then(|| find_unread_time(socket, now)).flatten() else { return };
         HAS_FOUND_HANG.write(1);
         (waited, reading) = (unread_for, reading::UNREAD);
     } else if waited < LONG || !is_wanted && (waited < VERY_LONG || socket.dialogue.protocol < protocol::HTTP1) {
-        return 0;
+        return;
     }
     let reported_at = socket.reader.watch.reported_at;
     let since_report = if reported_at == 0 { u32::MAX } else { ticks_since(reported_at, now) };
@@ -206,7 +207,6 @@ extern "C" fn check_wait(_: *const c_void, _: *const c_void, socket: &mut Tracke
             emit(socket, stage, requests, waited, reading);
         }
     }
-    0
 }
 
 /// Reports an unrecognized socket for as long as it is in use. That is no failure, so it takes nothing of the budget.

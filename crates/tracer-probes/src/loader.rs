@@ -322,6 +322,8 @@ fn load_object(config: &ProbeConfig, layout: &KernelLayout) -> Result<Ebpf, Prob
     let slots = sockets.min(config.max_slots).next_power_of_two();
     let mask = if config.max_slots > 0 { slots - 1 } else { NO_SOCKET_ARRAY };
     loader.map_max_entries("EVENTS", config.ring_bytes);
+    // The probes log one line for each CPU at most.
+    loader.map_max_entries("AYA_LOGS", 32 << 10);
     loader.map_max_entries("LIVE", slots);
     loader.map_max_entries("OVERFLOW", overflow);
     for (name, entries) in crate::lru::MAPS {

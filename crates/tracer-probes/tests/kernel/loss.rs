@@ -305,3 +305,21 @@ async fn tracks_all_sockets_without_the_array() {
     let opened = |change: &SocketChange| matches!(change, SocketChange::Closed(close) if close.opened.is_some());
     assert_eq!(trace.filter(opened).len(), 2 * PAIRS);
 }
+
+/// The first case has each key of the overflow map in the small map of keys, and the second one has too many.
+#[tokio::test]
+async fn the_scans_reach_every_socket_of_the_overflow_map() {
+    const NET: u8 = 64;
+    for (pairs, ring_bytes) in [(10, 4096), (4200, 1 << 20)] {
+        let (namespace, scope) = (Namespace::new(), vec![format!("127.8.{NET}.0/24").parse().expect("a network")]);
+        let config = ProbeConfig { scope, max_slots: 0, ring_bytes, sheds_on_backlog: false, ..ProbeConfig::default() };
+        let mut trace = Trace::with(&namespace, &config);
+        drop(namespace.run(move || open_together(NET, pairs)));
+        // The ring has lost most closes, and each scan reports as many as fit.
+        let count_closes = |trace: &Trace| trace.filter(|change| matches!(change, SocketChange::Closed(_))).len();
+        trace.drain();
+        assert!(count_closes(&trace) < pairs, "the ring was not full");
+        (0..5).for_each(|_| trace.scan_for_late_events());
+        assert_eq!(count_closes(&trace), 2 * pairs);
+    }
+}
