@@ -117,7 +117,7 @@ spec:
             port: metrics
           periodSeconds: 5
         # See docs/performance.md. With less CPU than its load needs, the daemon only counts the connections of busy pods.
-        # An idle daemon is charged about 55 MiB, and 80 MiB at its start. Most of that is eBPF maps, which grow with the
+        # An idle daemon is charged about 32 MiB, and more at its start. Most of that is eBPF maps, which grow with the
         # limit below. The facts of a cluster with 100,000 pods add less than 30 MB.
         resources:
           requests:
