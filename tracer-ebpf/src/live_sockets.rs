@@ -521,9 +521,13 @@ pub fn visit_all<S: Scan>(scan: &mut S) {
         unsafe { bpf_for_each_map_elem(map.cast_mut(), callback, (&raw mut *scan).cast(), 0) };
     };
     pass((&raw const LIVE).cast(), visit_entry::<S> as *mut c_void);
-    if count_hashed() == KEY_COUNT.read() {
+    let has_all_keys = count_hashed() == KEY_COUNT.read();
+    // SAFETY: a local value. LLVM would otherwise join the two calls, and Linux 6.1 refuses one call for two maps.
+    let has_all_keys = || unsafe { (&raw const has_all_keys).read_volatile() };
+    if has_all_keys() {
         pass((&raw const OVERFLOW_KEYS).cast(), visit_key::<S> as *mut c_void);
-    } else {
+    }
+    if !has_all_keys() {
         pass((&raw const OVERFLOW).cast(), visit_entry::<S> as *mut c_void);
     }
 }
