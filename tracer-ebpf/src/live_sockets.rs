@@ -48,11 +48,11 @@ static LIVE_MASK: Global<u32> = Global::new(NO_SOCKET_ARRAY);
 #[map]
 static OVERFLOW: HashMap<u64, TrackedSocket> = HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC);
 
-/// The keys of `OVERFLOW`, as far as they fit, and their number. A pass over a hash map also takes time for each empty bucket,
-/// so the scans use this small map while it is complete.
+/// The keys of `OVERFLOW`, as far as they fit, and the number of the others. A pass over a hash map also takes time for each
+/// empty bucket, so the scans use this small map while it is complete.
 #[map]
 static OVERFLOW_KEYS: HashMap<u64, u8> = HashMap::with_max_entries(8192, BPF_F_NO_PREALLOC);
-static KEY_COUNT: SharedWord = SharedWord::new(0);
+static MISSING_KEYS: SharedWord = SharedWord::new(0);
 
 /// Capacity of `OVERFLOW`.
 #[unsafe(no_mangle)]
@@ -426,8 +426,8 @@ extern "C" fn insert_overflow(key: *mut u64, netns: u32) -> u32 {
         return 0;
     }
     add_to_share(1, netns);
-    if OVERFLOW_KEYS.insert(key, 0, u64::from(BPF_NOEXIST)).is_ok() {
-        KEY_COUNT.add(1);
+    if OVERFLOW_KEYS.insert(key, 0, u64::from(BPF_NOEXIST)).is_err() {
+        MISSING_KEYS.add(1);
     }
     1
 }
@@ -456,8 +456,8 @@ fn remove_hashed(key: u64, count: &SharedWord) {
     if OVERFLOW.remove(key).is_ok() {
         count.add(u64::MAX);
         add_to_share(u64::MAX, netns);
-        if OVERFLOW_KEYS.remove(key).is_ok() {
-            KEY_COUNT.add(u64::MAX);
+        if OVERFLOW_KEYS.remove(key).is_err() {
+            MISSING_KEYS.add(u64::MAX);
         }
     }
 }
@@ -521,7 +521,7 @@ pub fn visit_all<S: Scan>(scan: &mut S) {
         unsafe { bpf_for_each_map_elem(map.cast_mut(), callback, (&raw mut *scan).cast(), 0) };
     };
     pass((&raw const LIVE).cast(), visit_entry::<S> as *mut c_void);
-    let has_all_keys = count_hashed() == KEY_COUNT.read();
+    let has_all_keys = MISSING_KEYS.read() == 0;
     // SAFETY: a local value. LLVM would otherwise join the two calls, and Linux 6.1 refuses one call for two maps.
     let has_all_keys = || unsafe { (&raw const has_all_keys).read_volatile() };
     if has_all_keys() {

@@ -57,8 +57,8 @@ pub(super) struct ProbeForwarder {
     held: Vec<Vec<KernelEvent>>,
 }
 
-/// The count of lost events is read after each batch, unless a loss was found within this time. Each loss gets a notice in
-/// the journal, and a flood has a hundred batches a second.
+/// The count of lost events is read after each batch that the engine gets, unless a loss was found within this time.
+/// Each loss gets a notice in the journal, and a flood has a hundred batches a second.
 const LOSS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The interval at which the probes' counts of dropped packets and their DNS answers are read, and at which the status gets

@@ -266,9 +266,9 @@ impl Trace {
 /// socket maps. With a wider scope, the sockets of other tests would fill small maps.
 pub(crate) fn isolated_trace(net: u8, max_sockets: u32) -> (Namespace, Trace) {
     let namespace = Namespace::new();
+    let max_slots = if ProbeConfig::default().max_slots == 0 { 0 } else { max_sockets };
     let scope = vec![format!("127.8.{net}.0/24").parse().expect("a network")];
-    let trace =
-        Trace::with(&namespace, &ProbeConfig { max_sockets, max_slots: max_sockets, scope, ..ProbeConfig::default() });
+    let trace = Trace::with(&namespace, &ProbeConfig { max_sockets, max_slots, scope, ..ProbeConfig::default() });
     (namespace, trace)
 }
 

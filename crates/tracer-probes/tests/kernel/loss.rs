@@ -319,7 +319,7 @@ async fn the_scans_reach_every_socket_of_the_overflow_map() {
         let count_closes = |trace: &Trace| trace.filter(|change| matches!(change, SocketChange::Closed(_))).len();
         trace.drain();
         assert!(count_closes(&trace) < pairs, "the ring was not full");
-        (0..5).for_each(|_| trace.scan_for_late_events());
+        trace.wait_for_ends(2 * pairs, 0).await;
         assert_eq!(count_closes(&trace), 2 * pairs);
     }
 }
