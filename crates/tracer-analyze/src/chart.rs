@@ -30,6 +30,8 @@ pub(crate) struct Chart<'o> {
     namespaces: HashSet<String>,
     /// The namespace and the name of each workload that a ScaledObject can scale up from no pods.
     woken: HashSet<(&'o str, &'o str)>,
+    /// Whether an object is in `default` only because it names no namespace.
+    implies_default: bool,
 }
 
 pub(crate) struct ChartWorkload<'o> {
@@ -93,8 +95,16 @@ impl<'o> Chart<'o> {
         let of_keda = objects.iter().filter(|object| object.kind() == "ScaledObject");
         let woken =
             of_keda.map(|object| (object.namespace(), text(&object.value["spec"]["scaleTargetRef"]["name"]))).collect();
-        let mut chart =
-            Self { objects, namespaces, woken, workloads: Vec::new(), by_name, by_workload: HashMap::new() };
+        let implies_default = objects.iter().any(|own| own.namespace() == "default" && !own.states_namespace());
+        let mut chart = Self {
+            objects,
+            namespaces,
+            woken,
+            implies_default,
+            workloads: Vec::new(),
+            by_name,
+            by_workload: HashMap::new(),
+        };
         // A Deployment describes its pods, even if the manifests also contain its ReplicaSets and pods.
         let mut order: Vec<usize> = (0..objects.len()).collect();
         order.sort_by_key(|at| objects[*at].value["metadata"]["ownerReferences"].is_array());
@@ -130,6 +140,17 @@ impl<'o> Chart<'o> {
             });
         }
         chart
+    }
+
+    /// Removes the namespace `default` from the patch of an object of the manifests, or of a new one, unless the
+    /// manifests state it. Objects without a namespace are installed in the namespace of the release.
+    pub(crate) fn omit_implied_namespace(&self, patch: &mut Value) {
+        let written = self.find(text(&patch["kind"]), "default", text(&patch["metadata"]["name"]));
+        if written.map_or(self.implies_default, |at| !self.objects[at].states_namespace())
+            && let Some(Value::Object(metadata)) = patch.get_mut("metadata")
+        {
+            metadata.retain(|field, value| field != "namespace" || *value != "default");
+        }
     }
 
     /// Returns the position of an object in `objects`. If it occurs twice, the last one counts.

@@ -73,7 +73,7 @@ pub(crate) fn simulate(chart: &Chart<'_>, index: &mut Index, mut calls: Vec<Impl
     }
     index.group_pods();
     let scrapes = scrapes::plan_scrapes(chart, index, &calls, by_server.values().flatten());
-    let (mut planner, mut hinted_servers) = (FixPlanner { chart, index, scrapes }, 0);
+    let (mut planner, mut hinted_servers) = (FixPlanner { chart, index, scrapes, with_companions: HashSet::new() }, 0);
     for (server, mut groups) in join_servers(chart, planner.index, by_server) {
         groups.sort_by_key(|group| group.severity);
         let shown = groups.partition_point(|group| report.shows_guesses || group.severity != Severity::Guess);

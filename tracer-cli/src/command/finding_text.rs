@@ -166,7 +166,10 @@ fn write_finding<'f>(
         write_wrapped(explanation, "  ", columns, None, out)?;
     }
     write_wrapped(remedy, "  To do: ", columns, None, out)?;
-    for ManifestChange { object, action, place: at, patch, lowers_protection: _ } in changes.iter().take(max_patches) {
+    // A part of a fix can break what works.
+    let is_whole = changes.len() <= max_patches;
+    for ManifestChange { object, action, place: at, patch, lowers_protection: _ } in changes.iter().filter(|_| is_whole)
+    {
         if let Some(earlier) = shown.get(&**patch) {
             writeln!(out, "  {BOLD}Fix:{BOLD:#} {object}, as for {}.", describe_place(earlier))?;
             continue;
@@ -189,9 +192,9 @@ fn write_finding<'f>(
         }
         patch.lines().try_for_each(|line| writeln!(out, "    {line}"))?;
     }
-    if changes.len() > max_patches {
-        let rest = count((changes.len() - max_patches) as u64, "more object");
-        writeln!(out, "  {BOLD}Fix:{BOLD:#} it is complete only with {rest}; see -o json.")?;
+    if !is_whole {
+        let (number, first) = (changes.len(), &changes[0].object);
+        writeln!(out, "  {BOLD}Fix:{BOLD:#} {number} patches, from {first}. -o json has them; apply them together.")?;
     }
     if let Some(PatchedVerdict { class, reason, security }) = patched {
         let reason = reason.as_ref().map(|reason| format!(" {reason}")).unwrap_or_default();

@@ -9,7 +9,7 @@ use crate::chart::{Chart, locate};
 use crate::check::FindingCheck;
 use crate::report::{AnalysisReport, new_finding};
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use tracer_api::{Applicability, Finding, FindingCall, ManifestChange, ManifestPatch, Severity};
 use tracer_istio::assumed::hide_placeholders;
 use tracer_istio::explain::explain;
@@ -17,7 +17,7 @@ use tracer_istio::fix::{CallEvidence, Fix, ObjectChange, RejectedCall, find_fix}
 use tracer_istio::mesh::facts::Fact;
 use tracer_istio::mesh::index::Index;
 use tracer_istio::predict::predict;
-use tracer_istio::verdict::{Class, Reason, Verdict};
+use tracer_istio::verdict::{Cause, Class, Reason, Verdict};
 
 /// The largest number of calls to one server for which a fix is planned. Planning takes quadratic time.
 const MAX_PLANNED: usize = 64;
@@ -29,6 +29,8 @@ pub(super) struct FixPlanner<'p> {
     pub(super) chart: &'p Chart<'p>,
     pub(super) index: &'p mut Index,
     pub(super) scrapes: ScrapePlans<'p>,
+    /// The findings that have the companions of their scrape's fix. Findings that agree in all this become one.
+    pub(super) with_companions: HashSet<(usize, String, Severity, Option<Cause>)>,
 }
 
 /// The calls for which one fix is planned.
@@ -52,7 +54,13 @@ impl FixPlanner<'_> {
         for ((group, positions), corrected) in groups.iter().zip(&positions).zip(&corrected).skip(start) {
             let mut finding = describe_group(self.chart, group, &fix, positions);
             let advice = self.add_client_remedy(group, corrected.as_ref(), &mut finding);
-            report.add_simulated(&(self.find_topic(group) + advice), finding);
+            let topic = self.find_topic(group) + advice;
+            let companions = self.scrapes.find_companions(group);
+            let key = || (group.call.place.object, topic.clone(), group.severity, group.ways[0].verdict.cause());
+            if !companions.is_empty() && !finding.changes.is_empty() && self.with_companions.insert(key()) {
+                finding.changes.splice(..0, companions.iter().cloned());
+            }
+            report.add_simulated(&topic, finding);
         }
     }
 
@@ -120,7 +128,11 @@ impl FixPlanner<'_> {
             _ => {}
         }
         match self.scrapes.find(group) {
-            Some(Ok(ScrapeFix { remedy, changes, .. })) if is_withheld(group.severity, changes) => {
+            Some(Ok(ScrapeFix { remedy, changes, .. }))
+                if [changes, self.scrapes.find_companions(group)]
+                    .iter()
+                    .any(|own| is_withheld(group.severity, own)) =>
+            {
                 finding.remedy = format!("{WITHHELD} {ADVISE_MERGED}");
                 remedy
             }
@@ -255,10 +267,14 @@ pub(super) fn describe_change(
         let workload = &chart.workloads[chart.find_workload(pod)?];
         patch.fields =
             workload.patch_template(serde_json::json!({"metadata": {"labels": patch.fields["metadata"]["labels"]}}));
+        chart.omit_implied_namespace(&mut patch.fields);
         let (place, object) = chart.describe(&workload.place("/metadata/labels"));
         return Some(patch.into_change(object, "change", Some(place)));
     }
     let object = change.before.as_ref().and_then(|_| chart.find(kind, &key.namespace, &key.name));
+    if object.is_some() || change.before.is_none() {
+        chart.omit_implied_namespace(&mut patch.fields);
+    }
     let place =
         object.map(|at| locate(&chart.objects[at], if kind == "Service" { "/spec/ports" } else { "/spec" }, None));
     let change =

@@ -35,9 +35,13 @@ pub(super) struct ScrapeFix {
     pub(super) patched: Option<PatchedVerdict>,
 }
 
-/// The fix of each scrape by its place and server, or else the advice without a patch.
 #[derive(Default)]
-pub(super) struct ScrapePlans<'c>(HashMap<(&'c Place, &'c str), Result<ScrapeFix, String>>);
+pub(super) struct ScrapePlans<'c> {
+    /// The fix of each scrape by its place and server, or else the advice without a patch.
+    fixes: HashMap<(&'c Place, &'c str), Result<ScrapeFix, String>>,
+    /// For each changed monitor or Service, the changes that keep its other scrapes working. Those have no finding.
+    of_working: HashMap<usize, Vec<ManifestChange>>,
+}
 
 /// A scrape, and whether it fails for each possible scraper.
 type Target<'c> = (&'c ImpliedCall, &'c Scrape, bool);
@@ -54,10 +58,16 @@ struct ScrapePlanner<'p, 'c> {
 
 impl ScrapePlans<'_> {
     pub(super) fn find<'s>(&'s self, group: &FailureGroup<'s>) -> Option<&'s Result<ScrapeFix, String>> {
-        let plans: &HashMap<(&Place, &str), _> = &self.0;
+        let plans: &HashMap<(&Place, &str), _> = &self.fixes;
         plans
             .get(&(&group.call.place, &*group.call.server))
             .filter(|_| lacks_mutual_tls(group) || is_merged_port_closed(group))
+    }
+
+    /// Returns the changes that belong to the fix of this group, because it moves scrapes that work.
+    pub(super) fn find_companions(&self, group: &FailureGroup<'_>) -> &[ManifestChange] {
+        let is_fixed = matches!(self.find(group), Some(Ok(_)));
+        self.of_working.get(&group.call.place.object).filter(|_| is_fixed).map_or(&[], Vec::as_slice)
     }
 }
 
@@ -94,7 +104,7 @@ pub(super) fn plan_scrapes<'c: 'g, 'g>(
         if lacks_mutual_tls(group) {
             failing.insert(key, group.ways.len() >= group.call.ways.len());
         } else if is_merged_port_closed(group) {
-            planner.plans.0.insert(key, Err(ADMIT_MERGED.to_owned()));
+            planner.plans.fixes.insert(key, Err(ADMIT_MERGED.to_owned()));
         }
     }
     let mut by_source: BTreeMap<_, (Vec<Target<'c>>, bool)> = BTreeMap::new();
@@ -119,10 +129,13 @@ pub(super) fn plan_scrapes<'c: 'g, 'g>(
             format!("The merged metrics on port {MERGED_METRICS_PORT} do not help here, because {why}. {USE_SIDECAR}")
         });
         for (position, (call, ..)) in targets.iter().enumerate() {
-            planner.plans.0.insert(
-                (&call.place, &call.server),
-                plan.as_ref().map(|fixes| fixes[position].clone()).map_err(String::clone),
-            );
+            let (key, own) = ((&call.place, &*call.server), plan.as_ref().map(|fixes| fixes[position].clone()));
+            if let Ok(fix) = &own
+                && !failing.contains_key(&key)
+            {
+                planner.plans.of_working.entry(call.place.object).or_default().extend_from_slice(&fix.changes);
+            }
+            planner.plans.fixes.insert(key, own.map_err(String::clone));
         }
     }
     planner.finish()
@@ -136,7 +149,8 @@ impl<'c> ScrapePlanner<'_, 'c> {
             let at = self.chart.find_workload(&scrape.pod).ok_or("the manifests lack the pod template")?;
             let (workload, wanted) = (&self.chart.workloads[at], (call.ways[0].call.to.port, scrape.path.clone()));
             let annotated = read_annotations(workload);
-            let moved = MergedScrape { pod: &scrape.pod, port: wanted.0, as_of: NOW };
+            let is_scraper_assumed = call.ways[0].client.is_assumed;
+            let moved = MergedScrape { pod: &scrape.pod, port: wanted.0, as_of: NOW, is_scraper_assumed };
             if call.ways[0].wire == FirstBytes::Tls || scrape.has_extras {
                 return Err("the scrape has TLS, credentials or parameters");
             }
@@ -264,6 +278,7 @@ impl<'c> ScrapePlanner<'_, 'c> {
         fields["kind"] = source.kind().into();
         fields["metadata"]["name"] = source.name().into();
         fields["metadata"]["namespace"] = source.namespace().into();
+        self.chart.omit_implied_namespace(&mut fields);
         ManifestPatch { fields, weakens: Vec::from_iter(weakens), applicability }.into_change(
             object,
             "change",
@@ -278,7 +293,7 @@ impl<'c> ScrapePlanner<'_, 'c> {
             (*object, self.change_object(&place, json!({"spec": {*field: endpoints}}), None, *applicability))
         };
         let changes: HashMap<usize, ManifestChange> = self.monitors.iter().map(describe).collect();
-        for ((place, _), plan) in &mut self.plans.0 {
+        for ((place, _), plan) in &mut self.plans.fixes {
             if let Ok(fix) = plan {
                 fix.changes.extend(changes.get(&place.object).cloned());
             }

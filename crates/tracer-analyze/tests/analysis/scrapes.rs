@@ -194,3 +194,43 @@ fn a_job_keeps_and_drops_targets_by_each_label_of_the_discovery() {
         }
     }
 }
+
+#[test]
+fn a_target_that_works_is_moved_with_the_others() {
+    let spec = "{selector: {matchLabels: {app: open}}, mtls: {mode: PERMISSIVE}}";
+    let open = object("security.istio.io/v1", "PeerAuthentication", "open", spec);
+    let mut annotated = service("all", "{name: http-metrics, port: 9102}");
+    annotated["metadata"]["annotations"] = yaml("{prometheus.io/scrape: 'true', prometheus.io/port: '9102'}");
+    for source in [monitor("PodMonitor", "{port: metrics}"), annotated] {
+        let objects = [&server("web")[..], &server("cart"), &server("open"), &[open.clone(), source]].concat();
+        assert_eq!(repair(&objects).matches("prometheus.io/port: \"9102\"").count(), 3, "{}", repair(&objects));
+    }
+}
+
+#[test]
+fn the_merged_port_is_not_opened_to_a_denied_peer() {
+    let admitted = "ingress: [{fromEndpoints: [{}], toPorts: [{ports: [{port: '8080'}]}]}]";
+    let denied = "ingressDeny: [{fromEndpoints: [{matchLabels: {app: bad}}], toPorts: [{ports: [{port: '9102'}]}]}]";
+    let spec = "{podSelector: {}, ingress: [{ports: [{port: 9102}]}]}";
+    let policy = object("networking.k8s.io/v1", "NetworkPolicy", "web", spec);
+    for (rules, is_opened) in [(admitted, true), (denied, false)] {
+        let other =
+            object("cilium.io/v2", "CiliumNetworkPolicy", "web", &format!("{{endpointSelector: {{}}, {rules}}}"));
+        let objects = [&server("web")[..], &[policy.clone(), other, monitor("PodMonitor", "{port: metrics}")]].concat();
+        let patches = repair(&objects);
+        assert_eq!(patches.contains("port: 15020"), is_opened, "{patches}");
+    }
+}
+
+#[test]
+fn the_merged_port_is_opened_only_if_that_admits_a_known_scraper() {
+    for (peer, is_opened) in [("prometheus", true), ("other", false)] {
+        let rule = format!("{{from: [{{podSelector: {{matchLabels: {{app: {peer}}}}}}}], ports: [{{port: 9102}}]}}");
+        let spec = format!("{{podSelector: {{matchLabels: {{app: cart}}}}, ingress: [{rule}]}}");
+        let policy = object("networking.k8s.io/v1", "NetworkPolicy", "cart", &spec);
+        let others = [policy, monitor("PodMonitor", "{port: metrics}")];
+        let answer = analyze(&[&prometheus(false, "{}")[..], &server("cart"), &others].concat());
+        let mut changes = answer.findings.iter().flat_map(|own| &own.changes);
+        assert_eq!(changes.any(|own| own.patch.contains("port: 15020")), is_opened, "{answer:#?}");
+    }
+}

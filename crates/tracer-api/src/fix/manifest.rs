@@ -32,11 +32,7 @@ impl ManifestPatch {
 
     /// Returns the YAML, and one sentence for each thing that it makes less secure.
     pub(crate) fn into_texts(self) -> (String, Vec<String>) {
-        let Self { mut fields, weakens, applicability } = self;
-        // Objects without a namespace are read into `default`, but installed in the namespace of the release.
-        if let Some(Value::Object(metadata)) = fields.get_mut("metadata") {
-            metadata.retain(|field, value| field != "namespace" || *value != "default");
-        }
+        let Self { fields, weakens, applicability } = self;
         let mut patch = write_comments(&weakens);
         if applicability == Applicability::Unsimulated {
             patch.push_str("# Not simulated: check the call after you apply this.\n");

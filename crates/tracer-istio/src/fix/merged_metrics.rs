@@ -8,9 +8,11 @@ use super::scrapes::{MERGED_METRICS_PATH, MERGED_METRICS_PORT, has_merged_metric
 use super::side_effects::find_side_effects;
 use super::{ObjectChange, Weakening};
 use crate::mesh::facts::{
-    Fact, NetworkPolicy, NetworkPort, NetworkRule, ObjectKey, Pod, PolicyDirection, PortSelection, Transport,
+    Fact, Kind, NetworkPolicy, NetworkPort, NetworkRule, ObjectKey, Pod, PolicyDirection, PortSelection, RuleAction,
+    Transport,
 };
 use crate::mesh::index::Index;
+use crate::mesh::network_policy::surely_selects;
 use crate::mesh::request::RequestHead;
 use crate::net::{Endpoint, Ktime};
 use crate::predict::predict;
@@ -26,6 +28,8 @@ pub struct MergedScrape<'a> {
     /// The application's own port.
     pub port: u16,
     pub as_of: Ktime,
+    /// Whether the pods that scrape only stand for an unknown scraper, which may have other labels.
+    pub is_scraper_assumed: bool,
 }
 
 /// What a merged scrape needs besides the annotations.
@@ -68,7 +72,9 @@ impl MergedScrape<'_> {
         }
         let verdicts: Vec<_> = scrapes.iter().map(|call| predict(&trial, &self.redirect(call), self.as_of)).collect();
         let is_delivered = |verdict: &Verdict| FixGoal::Delivered.is_met_by(verdict);
-        let is_other_client = |verdict: &Verdict| policy.is_some() && verdict.cause() == Some(Cause::PolicyIngress);
+        let is_other_client = |verdict: &Verdict| {
+            self.is_scraper_assumed && policy.is_some() && verdict.cause() == Some(Cause::PolicyIngress)
+        };
         if !verdicts.iter().all(|verdict| is_delivered(verdict) || is_other_client(verdict)) {
             return Err("the scraper cannot reach that port");
         }
@@ -115,14 +121,22 @@ impl MergedScrape<'_> {
             }
         };
         let policies = index.selecting_policies(pod, PolicyDirection::Ingress);
-        let rules =
-            policies.iter().filter(|policy| !policy.is_partial).flat_map(|policy| policy.ingress.iter().flatten());
-        let rules = rules.filter(|rule| rule.is_plain());
+        // The copy of a rule would also admit the peers that another rule denies.
+        let may_deny = |policy: &&NetworkPolicy| {
+            policy.is_partial && policy.terms.kind != Kind::NetworkPolicy
+                || policy.ingress.iter().flatten().any(|rule| rule.terms.action != RuleAction::Allow)
+        };
+        if policies.iter().any(may_deny) {
+            return None;
+        }
+        let enforced = policies.iter().filter(|policy| surely_selects(index, policy, pod));
+        let rules = enforced.flat_map(|policy| policy.ingress.iter().flatten()).filter(|rule| rule.is_plain());
         let redirect = |rule: &NetworkRule| {
             NetworkRule::new(rule.peers.clone(), vec![NetworkPort::single(Transport::Tcp, MERGED_METRICS_PORT)])
         };
         let rules: Vec<NetworkRule> = rules.filter(|rule| rule.ports.iter().any(is_port)).map(redirect).collect();
-        let pods = WorkloadSelector::find(index, pod)?.narrow_to_isolated(&policies, PolicyDirection::Ingress)?;
+        let pods =
+            WorkloadSelector::find(index, pod)?.narrow_to_isolated(index, pod, &policies, PolicyDirection::Ingress)?;
         let key = find_policy_key(index, &pod.key.namespace, &pod.workload.name, "merged-metrics")?;
         (!rules.is_empty()).then_some(Fact::NetworkPolicy(NetworkPolicy::new(key, pods, Some(rules), None)))
     }

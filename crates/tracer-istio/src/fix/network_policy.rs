@@ -13,7 +13,7 @@ use crate::mesh::facts::{
 };
 use crate::mesh::index::{Index, Trial};
 use crate::mesh::network_policy::{
-    Lifeline, NAMESPACE_NAME_LABEL, SideCheck, WireConnection, WireEnd, find_cut_lifelines,
+    Lifeline, NAMESPACE_NAME_LABEL, SideCheck, WireConnection, WireEnd, find_cut_lifelines, surely_selects,
 };
 use crate::net::{HBONE_PORT, Ktime, Name, PROBE_ADDRESSES};
 use crate::predict::predict_from;
@@ -173,15 +173,8 @@ pub(crate) fn find_intended_connections(index: &Index, call: &Call, as_of: Ktime
 pub(super) fn admit(index: &Index, connection: &WireConnection, side: &SideCheck<'_>) -> Option<ProposedObject> {
     let (pod, direction) = (&side.pod, side.direction);
     let namespace = &pod.key.namespace;
-    // A policy of a plugin may isolate only the pods of other namespaces, and a new one would then isolate this pod.
-    if index.namespace(namespace).is_none()
-        && !side.is_denied()
-        && side.policies.iter().any(|own| !own.terms.subject.is_empty())
-    {
-        return None;
-    }
     let own = WorkloadSelector::find(index, pod).filter(|_| !pod.host_network)?;
-    let pods = own.narrow_to_isolated(&side.policies, direction).filter(|_| side.denying_rule.is_none())?;
+    let pods = own.narrow_to_isolated(index, pod, &side.policies, direction).filter(|_| side.denying_rule.is_none())?;
     let own_name = own.describe(pod);
     let block = |ip: IpAddr| NetworkPeer::Block { cidr: ip.into(), except: Vec::new() };
     let (peers, peer_name, stem) = match connection.subject_and_peer(direction).1 {
@@ -274,14 +267,16 @@ impl WorkloadSelector {
         Some(Self { selector, selects_others })
     }
 
-    /// Returns the shortest selector for those of these pods that one of the policies isolates.
+    /// Returns the shortest selector for those of these pods that one of the policies surely isolates.
     pub(super) fn narrow_to_isolated(
         &self,
+        index: &Index,
+        pod: &Pod,
         policies: &[&NetworkPolicy],
         direction: PolicyDirection,
     ) -> Option<LabelSelector> {
-        let isolating = policies.iter().filter(|NetworkPolicy { is_partial, terms, .. }| {
-            !is_partial
+        let isolating = policies.iter().filter(|policy @ NetworkPolicy { terms, .. }| {
+            surely_selects(index, policy, pod)
                 && terms.tier == PolicyTier::Default
                 && terms.is_isolating(direction)
                 && terms.subject.iter().all(PeerCondition::is_about_namespace)

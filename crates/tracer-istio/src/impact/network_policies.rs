@@ -276,7 +276,8 @@ fn lifeline_rules(index: &Index, pods: &[Arc<Pod>]) -> Vec<NetworkRule> {
     let mut rules = vec![NetworkRule::new(peers, ports)];
     for pod in pods.iter().filter(|pod| matches!(*pod.enrolment, Enrolment::Sidecar(_) | Enrolment::Gateway)) {
         let peers = find(pod, Lifeline::Istiod).map(|(peer, _)| peer).into_iter().collect();
-        let rule = NetworkRule::new(peers, vec![NetworkPort::single(Transport::Tcp, XDS_PORT)]);
+        let port = find_lifelines(index, pod, Lifeline::Istiod).first().map_or(XDS_PORT, |own| own.port);
+        let rule = NetworkRule::new(peers, vec![NetworkPort::single(Transport::Tcp, port)]);
         if !rules.contains(&rule) {
             rules.push(rule);
         }

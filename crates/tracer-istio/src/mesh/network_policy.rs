@@ -19,7 +19,7 @@ pub use lifelines::{
     find_cut_lifelines, is_cut_off_from_dns_cache,
 };
 pub(crate) use lifelines::{LifelineFault, XDS_PORT, check_lifeline, find_lifelines, has_dns_cache};
-pub(crate) use matching::{is_refused, may_name_client, may_select};
+pub(crate) use matching::{is_refused, may_name_client, may_select, surely_selects};
 pub use probes::{describe_closed_probe, find_closed_probes};
 pub(crate) use risk::DenialRisk;
 

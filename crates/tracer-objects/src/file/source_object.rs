@@ -222,7 +222,7 @@ impl SourceObject {
     }
 
     /// Returns whether the namespace is written in the object, rather than filled in.
-    pub(super) fn states_namespace(&self) -> bool {
+    pub fn states_namespace(&self) -> bool {
         self.tree.get("metadata").is_some_and(|metadata| !metadata.text_of("namespace").is_empty())
     }
 

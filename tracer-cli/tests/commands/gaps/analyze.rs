@@ -72,3 +72,17 @@ fn reports_calls_that_a_proxy_cannot_forward() {
         analyze(&manifests, "").assert(status, &[text]);
     }
 }
+
+#[test]
+fn a_patch_names_the_namespace_default_only_if_the_manifests_do() {
+    let spec = "{selector: {}, podMetricsEndpoints: [{port: http}]}";
+    let manifests =
+        workload("Deployment", "web", "web") + &object("monitoring.coreos.com/v1", "PodMonitor", "all", spec);
+    let stated = manifests.replace("namespace: shop", "namespace: default");
+    for args in ["", "-n prod"] {
+        analyze(&stated, args).assert(1, &["kind: PodMonitor", "namespace: default"]);
+    }
+    let implied = analyze(&manifests.replace(", namespace: shop", ""), "");
+    implied.assert(1, &["kind: PodMonitor"]);
+    assert!(!implied.out.contains("namespace: default"), "{}", implied.out);
+}

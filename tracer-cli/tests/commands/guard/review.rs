@@ -164,10 +164,10 @@ fn a_long_answer_begins_with_a_summary_and_stays_short() {
 }
 
 #[test]
-fn a_shortened_fix_says_that_it_is_incomplete() {
+fn a_shortened_answer_has_no_part_of_a_fix() {
     let member = "---\n{apiVersion: apps/v1, kind: StatefulSet, metadata: {name: db#}, spec: {replicas: 3, template: {\
         metadata: {labels: {app: db#}}, spec: {containers: [{name: db, args: ['--advertise=$(IP):7946'], \
         env: [{name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}]}]}}}}\n";
     let all: String = (0..30).map(|number| member.replace('#', &number.to_string())).collect();
-    run(&[("new.yaml", &all)], &["analyze", "-f", "new.yaml"]).expect(1, &["complete only with 27 more objects"], &[]);
+    run(&[("new.yaml", &all)], &["analyze", "-f", "new.yaml"]).expect(1, &["30 patches, from"], &["apiVersion"]);
 }

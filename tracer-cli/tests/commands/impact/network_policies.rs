@@ -60,6 +60,18 @@ fn the_proposal_keeps_dns_and_istiod_and_states_what_was_not_seen() {
 }
 
 #[test]
+fn the_proposal_keeps_a_managed_istiod() {
+    use super::shop::run;
+    let (_, journal) = run_program(&["observe", "--all", "--tape", TAPE, "-o", "json"], "");
+    let facts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../testing/lab/meshes/basic/cluster.yaml");
+    let facts = std::fs::read_to_string(facts).expect("a file");
+    let facts = facts.replace(r#""revision": "default""#, r#""revision": "asm-managed""#);
+    let files = [("facts.yaml", facts.as_bytes()), ("journal.jsonl", journal.as_bytes())];
+    let answer = run(&files, "--facts facts.yaml --journal journal.jsonl --network-policies shop");
+    assert!(answer.out.contains("port: 443\n") && !answer.out.contains("port: 15012\n"), "{answer:?}");
+}
+
+#[test]
 fn refuses_a_namespace_without_pods() {
     let (status, text) = run(&["--network-policies", "dtaa"], "");
     assert_eq!(status, Some(2), "{text}");

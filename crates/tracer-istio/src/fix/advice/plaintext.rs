@@ -188,5 +188,6 @@ pub(super) fn describe_obstacle(context: &FixContext<'_>, port: &PodPort<'_>, ob
 }
 
 fn describe_merged_metrics(context: &FixContext<'_>, port: &PodPort<'_>) -> String {
-    MergedScrape { pod: port.pod, port: port.number, as_of: context.as_of }.describe(context.index, context.call)
+    MergedScrape { pod: port.pod, port: port.number, as_of: context.as_of, is_scraper_assumed: false }
+        .describe(context.index, context.call)
 }

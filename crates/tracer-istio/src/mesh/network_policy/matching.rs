@@ -56,6 +56,11 @@ pub(crate) fn may_select(index: &Index, policy: &NetworkPolicy, pod: &Pod) -> bo
         && match_subject(index, policy, pod) != RuleMatch::No
 }
 
+/// Returns whether a policy that may select the pod surely does, and is enforced as it is written.
+pub(crate) fn surely_selects(index: &Index, policy: &NetworkPolicy, pod: &Pod) -> bool {
+    !policy.is_partial && policy.pods.selects(&pod.labels) && match_subject(index, policy, pod) == RuleMatch::Yes
+}
+
 /// Returns whether a peer in this policy may stand for the pod, by its labels and its ServiceAccount.
 pub(crate) fn may_name_client(index: &Index, policy: &NetworkPolicy, peer: &NetworkPeer, pod: &Pod) -> bool {
     match peer {

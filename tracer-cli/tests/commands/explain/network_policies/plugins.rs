@@ -306,6 +306,17 @@ fn a_patch_adds_a_missing_rule_and_overrides_no_denial() {
 }
 
 #[test]
+fn a_patch_isolates_no_pod_that_a_policy_only_may_select() {
+    let denying = policy("shop/closed", "podSelector: {matchLabels: {app: db}}, policyTypes: [Ingress]");
+    let hidden = "podSelector: {matchExpressions: [{key: pod-template-hash, operator: DoesNotExist}]}";
+    let uncertain = policy("shop/hidden", &format!("{hidden}, policyTypes: [Ingress]"));
+    for (policies, has_patch) in [(denying, true), (uncertain, false)] {
+        let answer = ask(&shop(&[config(""), policies]), WEB, DB);
+        assert_eq!(answer["patch"].is_string(), has_patch, "{answer}");
+    }
+}
+
+#[test]
 fn cilium_reads_a_cluster_policy_in_its_own_way() {
     let (open, closed) = (policy("shop/open", "ingress: [{}]"), policy("shop/closed", DENY_INGRESS));
     let enabled = |more| config(&format!("enable-k8s-cluster-network-policy: 'true', {more}"));
