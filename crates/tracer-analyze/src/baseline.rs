@@ -4,7 +4,7 @@ use crate::NOW;
 use crate::call::{
     ASSUMED_GATEWAY, BY_IP, CallWay, Certainty, Dialled, ImpliedCall, MESH_CLIENTS, MESHED_CLIENT, assumed_client,
 };
-use crate::chart::{Chart, describe_workload};
+use crate::chart::{Chart, describe_workload, items};
 use crate::check::FindingCheck;
 use crate::subject::{GapReach, Subject, name_object, name_workload};
 use serde_json::Value;
@@ -69,6 +69,8 @@ pub(crate) struct SeenCall {
     pub(crate) expressions: Vec<Name>,
     /// The fields of its rule that decide which share of the requests fails.
     pub(crate) rule: Vec<Value>,
+    /// The fields of its rule that rewrite the path or the host.
+    pub(crate) rewrites: Vec<Value>,
 }
 
 pub(crate) struct SeenWay {
@@ -97,7 +99,7 @@ impl CallKey {
 
 impl SeenCall {
     fn without_ways(check: Code, place: (ManifestPlace, String), severity: Option<Severity>) -> Self {
-        let (ways, subjects, gaps, wider, expressions, rule) = Default::default();
+        let (ways, subjects, gaps, wider, expressions, rule, rewrites) = Default::default();
         let (is_sure, has_unknown_clients, outlives_evidence) = Default::default();
         Self {
             check,
@@ -112,6 +114,7 @@ impl SeenCall {
             wider,
             expressions,
             rule,
+            rewrites,
         }
     }
 
@@ -123,11 +126,11 @@ impl SeenCall {
         seen.outlives_evidence = call.rule().is_some() || object.kind() == "ServiceEntry";
         if let Some(rule) = call.rule() {
             (seen.wider, seen.expressions) = (rule.wider.clone(), rule.expressions.clone());
-            let shares = object
-                .value
-                .pointer(&call.place.pointer)
-                .map(|rule| ["route", "backendRefs", "fault"].map(|key| rule[key].clone()));
-            seen.rule.extend(shares.into_iter().flatten());
+            if let Some(written) = object.value.pointer(&call.place.pointer) {
+                seen.rule.extend(["route", "backendRefs", "fault"].map(|key| written[key].clone()));
+                let rewrites = items(&written["filters"]).map(|own| &own["urlRewrite"]).chain([&written["rewrite"]]);
+                seen.rewrites.extend(rewrites.filter(|own| !own.is_null()).cloned());
+            }
             let fields = [&rule.route].into_iter().chain(rule.gateway.iter().map(|(_, server)| server));
             seen.subjects.extend(fields.map(|field| Subject::Object(ObjectName::new(field.kind, &field.key))));
             let pod = rule.gateway.as_ref().and_then(|(pod, _)| index.known_pod(pod));

@@ -64,7 +64,7 @@ struct AffectedCall {
     /// The object at the place of `line`.
     object: String,
     explanation: &'static str,
-    /// Whether the analysis of the new render has an error for it.
+    /// Whether the analysis of the new render has an error for it that the base lacks.
     has_error: bool,
 }
 
@@ -89,14 +89,16 @@ pub(crate) fn judge(
     let (reach, losses) = (ChangeReach::new(changes, indexes), find_access_losses(&base.index, &new.index, NOW));
     let (charts, servers) = ([&base.chart, &new.chart], ServerComparison::new(indexes, NOW));
     let unverified = unverified::find_gaps(changes, charts, &servers);
-    let ports = ServiceJudge { indexes, charts, reach: &reach, servers }.find_lost_ports(&losses);
+    let services = ServiceJudge { indexes, charts, reach: &reach, servers };
+    let ports = services.find_lost_ports(&losses);
+    let unjudged = services.find_unjudged_losses(&ports);
     let pairs = pair_calls(&base.seen, &new.seen);
     let judged = judge_calls(&pairs, [&mut base.index, &mut new.index], &reach, &losses);
     let calls = list_affected(&judged, &ports, &reach, changes);
     let is_empty = pairs.is_empty() && calls.is_empty() && findings.is_empty() && !changes.is_empty();
     let mut coverage = Coverage::new(is_empty.then(|| Gap::new(GapKind::NoEvidence, "the manifests imply no call")));
     gaps::add_gaps([&base.seen, &new.seen], &judged, &reach, &mut coverage);
-    coverage.extend(unverified);
+    coverage.extend(unverified.into_iter().chain(unjudged));
     coverage.extend(changes::find_node_policies(changes, [&base.index, &new.index]));
     coverage.extend(changes::find_border_changes(changes, [&base.index, &new.index]));
     let refused = PolicyVersions::new(&base.index).describe_refused_edits(&new.index);
@@ -235,7 +237,8 @@ fn list_affected(
             },
             object,
             explanation: verdicts[1].as_ref().map_or("", |after| after.verdict.text(false).explanation),
-            has_error: pair.new.is_some_and(|new| new.severity == Some(Severity::Error)),
+            has_error: [pair.old, pair.new].map(|own| own.is_some_and(|own| own.severity == Some(Severity::Error)))
+                == [false, true],
         });
     }
     calls.sort_by_cached_key(|call| (call.effect, call.line.describe()));

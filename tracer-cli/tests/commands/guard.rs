@@ -4,6 +4,7 @@ mod names;
 mod review;
 mod routes;
 mod settings;
+mod unseen_clients;
 
 use std::process::Command;
 

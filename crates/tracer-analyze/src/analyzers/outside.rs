@@ -8,7 +8,7 @@ use crate::chart::{
 };
 use crate::check::FindingCheck;
 use crate::evidence::Evidence;
-use crate::report::AnalysisReport;
+use crate::report::{AnalysisReport, new_finding};
 use serde_json::Value;
 use tracer_apps::FirstBytes;
 use tracer_istio::assumed::{API_SERVER_ADDRESS, ASSUMED_NODES, AssumedAddresses};
@@ -32,7 +32,7 @@ pub(super) fn find_calls(evidence: &Evidence<'_>, report: &mut AnalysisReport) -
             "CustomResourceDefinition" => vec!["/spec/conversion/webhook/clientConfig/service".to_owned()],
             "APIService" => vec!["/spec/service".to_owned()],
             "Ingress" => {
-                calls.extend(follow_ingress(evidence, at));
+                calls.extend(follow_ingress(evidence, at, report));
                 continue;
             }
             "Service" if matches!(text(&value["spec"]["type"]), "LoadBalancer" | "NodePort") => {
@@ -116,6 +116,7 @@ fn call_webhook(chart: &Chart<'_>, index: &Index, place: Place, report: &mut Ana
     let number = port_number(&reference["port"]).unwrap_or(443);
     let host = Some(format!("{}.{}.svc", key.name, key.namespace));
     let service = index.service(&key);
+    compare_backend(chart, &place, (&key, &number.to_string()), service.map(|_| true), report);
     let endpoints =
         service.and_then(|service| Some(index.endpoints(service, service.port(number)?, NOW))).unwrap_or_default();
     let cluster_ip =
@@ -140,11 +141,39 @@ fn call_webhook(chart: &Chart<'_>, index: &Index, place: Place, report: &mut Ana
     )
 }
 
+/// Reports a backend that leads nowhere, if that is new and the object had one that worked in the earlier render.
+/// `has_port` is `None` without the Service, which other manifests may have.
+fn compare_backend(
+    chart: &Chart<'_>,
+    place: &Place,
+    (key, port): (&ObjectKey, &str),
+    has_port: Option<bool>,
+    report: &mut AnalysisReport,
+) {
+    const ANY: &str = "$backend";
+    let (object, backend) = (describe_object(&chart.objects[place.object]), format!("port {port} of Service {key}"));
+    let missing = format!("no {backend}");
+    if has_port == Some(true) {
+        return [ANY, &backend].iter().for_each(|name| report.remember_host(&object, name));
+    }
+    report.remember_host(&object, &missing);
+    // The comparison of the Services judges one that is deleted.
+    let is_deleted = has_port.is_none() && report.had_host(&object, &backend);
+    if report.had_host(&object, ANY) && !report.had_host(&object, &missing) && !is_deleted {
+        let message = format!("{object} leads to {backend}, which the manifests do not have.");
+        let severity = Certainty::sure_if(has_port.is_some() || report.has_mesh).severity();
+        let check =
+            if chart.objects[place.object].kind() == "Ingress" { FindingCheck::Ingress } else { FindingCheck::Webhook };
+        let remedy = "Correct the backend, or add what it lacks.";
+        report.add_about(&message.clone(), new_finding(severity, check, chart.describe(place), message, remedy));
+    }
+}
+
 fn plain_client(name: &str) -> Client {
     Client { source: CallSource::Pod(assumed_client(PLAIN_CLIENT)), name: name.to_owned(), is_assumed: true }
 }
 
-fn follow_ingress(evidence: &Evidence<'_>, at: usize) -> Vec<ImpliedCall> {
+fn follow_ingress(evidence: &Evidence<'_>, at: usize, report: &mut AnalysisReport) -> Vec<ImpliedCall> {
     let object = &evidence.chart.objects[at];
     let spec = &object.value["spec"];
     if tracer_objects::extends_gateway(object) {
@@ -160,6 +189,13 @@ fn follow_ingress(evidence: &Evidence<'_>, at: usize) -> Vec<ImpliedCall> {
         let key = ObjectKey { namespace: object.namespace().into(), name: name.into() };
         let is_named =
             |own: &RegistryPort| port_number(&port["number"]) == Some(own.number) || port["name"] == *own.name;
+        // AWS's controller takes the backend of this port from an annotation.
+        if !name.is_empty() && port["name"] != "use-annotation" {
+            let service = evidence.index.service(&key);
+            let has_port = service.map(|own| own.alias_of.is_some() || own.ports.iter().any(is_named));
+            let port = port["name"].as_str().map_or_else(|| port["number"].to_string(), str::to_owned);
+            compare_backend(evidence.chart, &place, (&key, &tracer_text::object_name(&port)), has_port, report);
+        }
         call_ports(evidence, (&key, &is_named), &client, (&place, &message))
     };
     backends.flat_map(call).collect()

@@ -71,9 +71,26 @@ pub(super) fn is_denied(prediction: &CallPrediction) -> bool {
     list_ends(&prediction.verdict).any(|(reason, _)| is_denial(reason))
 }
 
+impl CallPair<'_> {
+    /// A new route inside the mesh takes the calls of its host. At a gateway, it has no clients yet.
+    fn has_other_rewrite(&self) -> bool {
+        self.new.is_some_and(|new| match self.old {
+            Some(old) => old.rewrites != new.rewrites,
+            None => !new.rewrites.is_empty() && self.key.gateway.is_empty(),
+        })
+    }
+}
+
 impl JudgedCall {
     /// Adds to a call that was judged without policies what they mean for its new way.
     pub(super) fn add_policies(&mut self, servers: &ServerComparison<'_>, pair: CallPair<'_>) {
+        if self.effect > Effect::Unknown
+            && pair.has_other_rewrite()
+            && self.verdicts[1].as_ref().is_some_and(|after| servers.checks_address(after))
+        {
+            (self.effect, self.why) =
+                (Effect::Unknown, "its route rewrites it in another way, and its backend admits by path or host");
+        }
         let [Some(before), Some(after)] = &self.verdicts else { return };
         let is_decrypted = self.effect == Effect::Decrypts;
         if matches!(self.effect, Effect::Breaks | Effect::Mends) || always_fails(&before.verdict) {
@@ -104,11 +121,15 @@ impl CallJudge<'_> {
         });
         judged.subjects = self.find_subjects(pair, &judged.verdicts);
         let is_kept_out = call.has_unknown_clients && judged.verdicts[1].as_ref().is_some_and(is_denied);
+        let fails = judged.verdicts.each_ref().map(|own| own.as_ref().map(|own| always_fails(&own.verdict)));
         let was_served = |way: &SeenWay| {
             repeat_call([after, before], &way.call)
                 .is_some_and(|call| !always_fails(&CallPrediction::new(before, &call, NOW).verdict))
         };
         (judged.effect, judged.why) = match (old.and_then(|old| old.severity), new.and_then(|new| new.severity)) {
+            (Some(Severity::Error), Some(Severity::Error)) if fails == [Some(false), Some(true)] => {
+                (judged.effect.min(Effect::Unknown), "some of its requests failed before, and now all do")
+            }
             (Some(Severity::Error), Some(Severity::Error)) => (Effect::None, ""),
             (Some(Severity::Error), None) => (if new.is_some() { Effect::Mends } else { Effect::None }, ""),
             (_, Some(Severity::Error)) if call.ways.is_empty() => (Effect::Breaks, "the address leads to no pod"),

@@ -8,7 +8,8 @@ use crate::report::list_names;
 use crate::subject::{Subject, name_workload};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
-use tracer_api::{ManifestPlace, ObjectName};
+use tracer_api::{Gap, ManifestPlace, ObjectName};
+use tracer_istio::gap::GapKind;
 use tracer_istio::impact::{AccessLoss, Effect, ServerComparison};
 use tracer_istio::mesh::facts::{Enrolment, Kind, ObjectKey, Pod, PolicyDirection, Transport};
 use tracer_istio::mesh::index::Index;
@@ -79,6 +80,38 @@ impl<'j> ServiceJudge<'j> {
             }
         }
         lost
+    }
+
+    /// Returns a gap for each other Service that loses a port or its endpoints. No call stands for a port of UDP, nor for
+    /// one whose servers are outside the manifests.
+    pub(super) fn find_unjudged_losses(&self, judged: &[LostPort]) -> Vec<Gap> {
+        let ([before, after], mut keys) = (self.indexes, self.indexes[0].keys(Kind::Service));
+        let judged: HashSet<&Name> = judged.iter().filter(|lost| lost.is_gone).map(|lost| &lost.host).collect();
+        keys.sort_unstable();
+        let describe = |old: &RegistryService| {
+            let new = after.service(&old.key);
+            let is_lost = |port: &&RegistryPort| {
+                let is_same = |own: &&RegistryPort| (own.number, own.transport) == (port.number, port.transport);
+                let had_none = before.endpoints(old, port, NOW).is_empty();
+                let is_kept = new.is_some_and(|new| {
+                    let mut same = new.ports.iter().filter(is_same);
+                    old.alias_of.is_some() && new.alias_of.is_some()
+                        || same.any(|own| had_none || !after.endpoints(new, own, NOW).is_empty())
+                });
+                let is_judged = port.transport == Transport::Tcp && !list_servers(before, old, port).is_empty();
+                !is_kept && !is_judged && !is_metrics_port(&port.name)
+            };
+            let lost = match old.ports.iter().find(is_lost) {
+                Some(port) => format!("{} port {} of Service", port.transport, port.number),
+                None if new.is_none() && old.alias_of.is_some() => "Service".to_owned(),
+                None => return None,
+            };
+            let says =
+                format!("the change takes {lost} {} from its clients, which the manifests may not show", old.key);
+            Some(Gap::new(GapKind::Change, says).about([ObjectName::new(Kind::Service, &old.key)]))
+        };
+        let services = keys.iter().filter_map(|key| before.service(key));
+        services.filter(|own| !judged.contains(&own.hostname)).filter_map(|own| describe(own)).collect()
     }
 
     fn judge_port(

@@ -2,6 +2,7 @@
 //! that no known call stands for.
 
 mod cover;
+mod naming;
 mod network;
 mod port;
 
@@ -10,20 +11,21 @@ pub(super) use network::may_admit_less;
 pub use port::ServerComparison;
 
 use crate::mesh::facts::{
-    Attribute, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Enrolment, JwtRule, Kind, LabelOwner,
-    NetworkPeer, NetworkPolicy, ObjectKey, PeerCondition, Pod, PolicyDirection, PolicyTarget, RequestAuthentication,
-    RuleAction, Sidecar,
+    AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Enrolment, JwtRule, Kind, ObjectKey, OutboundPolicy,
+    Pod, PolicyDirection, PolicyTarget, RequestAuthentication, Sidecar,
 };
 use crate::mesh::gateway::find_gateway_policies;
 use crate::mesh::index::Index;
-use crate::mesh::network_policy::may_name_client;
 use crate::mesh::proxy_scope::ProxyScope;
+use crate::mesh::registry::RegistryService;
 use crate::mesh::waypoint::{find_pod_waypoint, find_service_waypoint};
 use crate::net::{Ktime, Name};
 use cover::{NamedClient, can_be_same, covers_access, list_clients};
+use naming::NamingPolicies;
 use network::{compare_network, decide_alone, list_admissions};
 use rustc_hash::{FxHashMap as HashMap, FxHashSet as HashSet};
 use std::ops::Deref;
+use std::sync::Arc;
 
 /// Calls of one workload, or to it, that its policies admitted and may no longer admit.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -49,7 +51,7 @@ type ProxyPolicies<'i> = (Vec<&'i AuthorizationPolicy>, Vec<&'i RequestAuthentic
 /// Returns the losses of the workloads that both states have.
 pub fn find_access_losses(before: &Index, after: &Index, as_of: Ktime) -> Vec<AccessLoss> {
     let [old, new] = [before, after].map(list_workloads);
-    let (mut losses, mut imports, names) = (Vec::new(), HashMap::default(), AdmittedClients::new(after));
+    let (mut losses, mut imports, names) = (Vec::new(), HashMap::default(), NamingPolicies::new(after));
     for (workload, old) in &old {
         let Some(new) = new.get(workload) else { continue };
         let scopes = [ProxyScope::new(before, old, as_of), ProxyScope::new(after, new, as_of)];
@@ -66,7 +68,10 @@ pub fn find_access_losses(before: &Index, after: &Index, as_of: Ktime) -> Vec<Ac
             (PolicyDirection::Ingress, compare_network(scopes, PolicyDirection::Ingress)),
             (PolicyDirection::Egress, compare_network(scopes, PolicyDirection::Egress)),
             (PolicyDirection::Egress, of_sidecar.clone().filter(|_| matches!(*new.enrolment, Enrolment::Sidecar(_)))),
-            (PolicyDirection::Egress, names.compare(scopes)),
+            (PolicyDirection::Egress, compare_outbound(scopes)),
+            (PolicyDirection::Egress, names.compare_identity(scopes)),
+            (PolicyDirection::Egress, names.compare_labels(scopes, PolicyDirection::Ingress)),
+            (PolicyDirection::Ingress, names.compare_labels(scopes, PolicyDirection::Egress)),
         ];
         let is_server = can_be_called(before, old);
         let found = found.into_iter().filter(|(direction, _)| is_server || *direction == PolicyDirection::Egress);
@@ -209,19 +214,38 @@ fn compare_proxy(index: &Index, [(old, old_tokens), (new, new_tokens)]: &[ProxyP
     conclude(is_closed(new), policies)
 }
 
-/// Returns the Sidecars if one imported a Service that its successor does not.
+/// Returns the Sidecars if one imported a Service or ServiceEntry that its successor does not.
 fn compare_imports([old, new]: ScopePair<'_>) -> Option<Narrowing> {
     let sidecars = [old.sidecar?, new.sidecar?];
-    let is_lost = |key: &ObjectKey| {
-        old.index.service(key).zip(new.index.service(key)).is_some_and(|(was, is)| old.can_see(was) && !new.can_see(is))
+    let is_lost = |was: &Arc<RegistryService>| {
+        let heirs = new.index.services_named(&was.hostname);
+        !heirs.is_empty() && old.can_see(was) && !heirs.iter().any(|is| new.can_see(is))
     };
     let has_lost = match list_dropped_hosts(sidecars) {
-        Some(hosts) => {
-            hosts.iter().flat_map(|host| old.index.services_named(host)).any(|service| is_lost(&service.key))
+        Some(hosts) => hosts.iter().flat_map(|host| old.index.services_named(host)).any(is_lost),
+        None => {
+            old.index.keys(Kind::Service).iter().filter_map(|key| old.index.service(key)).any(is_lost)
+                || old.index.keys(Kind::ServiceEntry).iter().flat_map(|key| old.index.service_entry(key)).any(is_lost)
         }
-        None => old.index.keys(Kind::Service).iter().any(is_lost),
     };
     has_lost.then(|| conclude(false, sidecars.map(|sidecar| (Kind::Sidecar, sidecar.key.clone())).into()))?
+}
+
+/// Returns the Sidecars, or else the mesh's configuration, if a sidecar no longer passes on the calls to unknown hosts.
+fn compare_outbound(scopes: ScopePair<'_>) -> Option<Narrowing> {
+    let [old, new] = scopes.map(|scope| scope.outbound_policy());
+    let is_closed = matches!(old.policy, OutboundPolicy::AllowAny | OutboundPolicy::AllowAnyDynamicDns)
+        && new.policy == OutboundPolicy::RegistryOnly
+        && matches!(*scopes[1].proxy.enrolment, Enrolment::Sidecar(_));
+    is_closed.then_some(())?;
+    let of_mesh = || {
+        let ProxyScope { index, proxy, .. } = scopes[1];
+        let istiod = &index.revision_of(proxy).istiod;
+        let name =
+            if istiod.revision == "default" { "istio".into() } else { format!("istio-{}", istiod.revision).into() };
+        (Kind::MeshConfig, ObjectKey { namespace: istiod.key.namespace.clone(), name })
+    };
+    conclude(false, vec![new.sidecar.or(old.sidecar).map_or_else(of_mesh, |key| (Kind::Sidecar, key.clone()))])
 }
 
 /// Returns the only hosts that the second Sidecar may no longer import, or `None` if any Service can be among them.
@@ -247,97 +271,4 @@ fn conclude(is_total: bool, mut policies: Vec<(Kind, ObjectKey)>) -> Option<Narr
     policies.sort_unstable();
     policies.dedup();
     (!policies.is_empty()).then_some((is_total, policies))
-}
-
-/// The policies that admit clients by their identity or their labels.
-struct AdmittedClients<'i> {
-    /// By the namespace and the name of a service account.
-    by_account: HashMap<(&'i str, &'i str), Vec<&'i ObjectKey>>,
-    /// By each key of a label in the selectors of their peers. The empty key stands for the service account.
-    by_label: HashMap<&'i str, Vec<&'i NetworkPolicy>>,
-}
-
-impl<'i> AdmittedClients<'i> {
-    fn new(index: &'i Index) -> Self {
-        let mut names = Self { by_account: HashMap::default(), by_label: HashMap::default() };
-        let list_namespaces = |kind| index.keys(kind).into_iter().map(|key| key.namespace).collect::<HashSet<_>>();
-        for policy in
-            list_namespaces(Kind::AuthorizationPolicy).iter().flat_map(|name| index.authorization_policies(name))
-        {
-            let rules = policy.rules.iter().filter(|_| policy.action == AuthorizationAction::Allow && !policy.dry_run);
-            for condition in rules.flat_map(|rule| rule.from.iter().flatten().chain(&rule.when)) {
-                let accounts = condition.values.iter().filter_map(|value| match condition.attribute {
-                    Attribute::SourcePrincipal => value.split_once("/ns/")?.1.split_once("/sa/"),
-                    Attribute::SourceServiceAccount => value.split_once('/').or(Some((&policy.key.namespace, value))),
-                    _ => None,
-                });
-                accounts.for_each(|account| names.by_account.entry(account).or_default().push(&policy.key));
-            }
-        }
-        for policy in index.all_network_policies().filter(|own| index.applies_to(own, PolicyDirection::Ingress)) {
-            for peer in policy.ingress.iter().flatten().flat_map(|rule| &rule.peers) {
-                if let NetworkPeer::Matching(condition) = peer {
-                    names.add_condition(condition, policy);
-                }
-                let NetworkPeer::Pods { namespaces, pods } = peer else { continue };
-                for selector in namespaces.iter().chain([pods]) {
-                    let keys = selector.match_labels.iter().map(|(key, _)| key);
-                    let keys = keys.chain(selector.match_expressions.iter().map(|expression| &expression.key));
-                    keys.for_each(|key| names.by_label.entry(key).or_default().push(policy));
-                }
-            }
-        }
-        names
-    }
-
-    fn add_condition(&mut self, condition: &'i PeerCondition, policy: &'i NetworkPolicy) {
-        let (owner, key) = match condition {
-            PeerCondition::All(parts) | PeerCondition::Any(parts) | PeerCondition::PodOrSet(parts) => {
-                return parts.iter().for_each(|part| self.add_condition(part, policy));
-            }
-            PeerCondition::Not(part) => return self.add_condition(part, policy),
-            PeerCondition::Label(owner, expression) => (owner, &expression.key),
-            PeerCondition::LabelPart(owner, key, ..) => (owner, key),
-            _ => return,
-        };
-        self.by_label.entry(if *owner == LabelOwner::Account { "" } else { key }).or_default().push(policy);
-    }
-
-    /// Returns the policies that name the former identity or labels of a client, and not the new ones.
-    fn compare(&self, scopes: ScopePair<'i>) -> Option<Narrowing> {
-        let [named, names] = scopes.map(|ProxyScope { proxy, .. }| {
-            let found = self.by_account.get(&(&*proxy.key.namespace, &*proxy.template.service_account));
-            found.filter(|_| *proxy.enrolment != Enrolment::None).map_or(&[][..], Vec::as_slice)
-        });
-        let lost = named.iter().filter(|key| !std::ptr::eq(named, names) && !names.contains(key));
-        let mut policies: Vec<_> = lost.map(|key| (Kind::AuthorizationPolicy, (*key).clone())).collect();
-        let home = &scopes[0].proxy.key.namespace;
-        let [old, new] = scopes.map(|ProxyScope { index, proxy, .. }| {
-            let of_namespace = index.namespace(home).map(|namespace| namespace.labels.clone()).unwrap_or_default();
-            [
-                proxy.labels.clone(),
-                of_namespace,
-                [(Name::default(), proxy.template.service_account.clone())].into_iter().collect(),
-            ]
-        });
-        let pairs = old.iter().zip(&new).chain(new.iter().zip(&old));
-        let changed = pairs.flat_map(|(one, other)| one.iter().filter(|(key, value)| other.get(key) != Some(value)));
-        for policy in changed.filter_map(|(key, _)| self.by_label.get(key.as_str())).flatten() {
-            let is_named_by = |is_denial: bool| {
-                scopes.map(|scope| {
-                    let rules = policy
-                        .ingress
-                        .iter()
-                        .flatten()
-                        .filter(|rule| (rule.terms.action == RuleAction::Deny) == is_denial);
-                    rules
-                        .flat_map(|rule| &rule.peers)
-                        .any(|peer| may_name_client(scope.index, policy, peer, scope.proxy))
-                })
-            };
-            let is_lost = is_named_by(false) == [true, false] || is_named_by(true) == [false, true];
-            policies.extend(is_lost.then(|| (policy.terms.kind, policy.key.clone())));
-        }
-        conclude(false, policies)
-    }
 }

@@ -474,7 +474,7 @@ impl Attribute {
 }
 
 /// Returns whether a text matches a value of a policy: `*`, `*suffix`, `prefix*`, or the text itself (`StringMatcher`).
-pub(super) fn matches_pattern(pattern: &str, text: &str) -> bool {
+pub(crate) fn matches_pattern(pattern: &str, text: &str) -> bool {
     match (pattern.strip_prefix('*'), pattern.strip_suffix('*')) {
         (Some(""), _) => !text.is_empty(),
         (Some(suffix), _) => text.ends_with(suffix),
@@ -484,7 +484,7 @@ pub(super) fn matches_pattern(pattern: &str, text: &str) -> bool {
 }
 
 /// Returns whether a text matches a pattern in which each `*` stands for any characters.
-fn matches_glob(pattern: &str, text: &str) -> bool {
+pub(crate) fn matches_glob(pattern: &str, text: &str) -> bool {
     let Some((first, rest)) = pattern.split_once('*') else { return pattern == text };
     let Some(text) = text.strip_prefix(first) else { return false };
     let mut parts: Vec<&str> = rest.split('*').collect();

@@ -45,6 +45,8 @@ struct Question {
     calls: Vec<TrackedCall>,
     /// Whether its destination is a pod or a Service.
     is_in_cluster: bool,
+    /// Whether its destination is a Service of the type ExternalName.
+    is_alias: bool,
     /// Whether the change takes the destination's name out of the cluster's DNS.
     is_name_gone: bool,
     /// Whether the client dials a name, and can reach the cluster's DNS before the change.
@@ -180,6 +182,14 @@ pub fn impact_on_calls<R: Read>(
     validity.map(|()| status)
 }
 
+/// Returns whether the client of this call dials a Service of the type ExternalName.
+fn names_alias(index: &Index, asked: &CallQuestion, call: &Call) -> bool {
+    let address = asked.to.split_once("://").map_or(asked.to.as_str(), |(_, rest)| rest);
+    let host = address.split([':', '/']).next().unwrap_or(address).to_ascii_lowercase();
+    let namespace = if let CallSource::Pod(key) = &call.from { Some(key.namespace.as_str()) } else { None };
+    !tracer_istio::mesh::dns::resolve(index, &host, namespace).aliases.is_empty()
+}
+
 impl Question {
     /// Resolves the names with the facts before the change. Adds to `notes` how they were understood.
     fn new(
@@ -215,6 +225,7 @@ impl Question {
         };
         Ok(Self {
             id,
+            is_alias: names_alias(index, &question, &calls[0]),
             asked: question,
             uses_dns: dials_name && find_cut_dns(index, calls.iter()).is_none(),
             is_dns_cut: false,
@@ -229,12 +240,15 @@ impl Question {
         let leaves_cluster =
             |calls: &[Call]| self.is_in_cluster && calls.iter().any(|call| call.to.ip == OUTSIDE_ADDRESS);
         let calls = self.asked.to_calls(index, scope).ok().map(|named| named.calls);
-        let Some(calls) = calls.filter(|calls| !leaves_cluster(calls)) else {
+        let loses_alias = |calls: &[Call]| {
+            self.is_alias && calls[0].to.ip == OUTSIDE_ADDRESS && !names_alias(index, &self.asked, &calls[0])
+        };
+        let Some(calls) = calls.filter(|calls| !leaves_cluster(calls) && !loses_alias(calls)) else {
             let has_client = |own: &TrackedCall| match &own.call.from {
                 CallSource::Pod(key) => index.pod(key).is_some(),
                 CallSource::Ip(_) => true,
             };
-            self.is_name_gone = self.is_in_cluster && self.calls.iter().any(has_client);
+            self.is_name_gone = (self.is_in_cluster || self.is_alias) && self.calls.iter().any(has_client);
             return;
         };
         let by_call: HashMap<&Call, &TrackedCall> = self.calls.iter().map(|own| (&own.call, own)).collect();

@@ -64,7 +64,13 @@ impl<'s> NameSearch<'s> {
         let has_worked = was_called || report.had_host(client, &self.name_setting());
         let (certainty, remedy) = match &resolution.answer {
             NameAnswer::Service(..) | NameAnswer::Pod(..) | NameAnswer::Address(_) => return named,
-            NameAnswer::Entry(_) | NameAnswer::Outside => return None,
+            NameAnswer::Entry(_) | NameAnswer::Outside => {
+                if !resolution.aliases.is_empty() && self.is_used() {
+                    report.remember_host(client, &self.address.host);
+                    report.remember_host(client, &self.name_setting());
+                }
+                return None;
+            }
             NameAnswer::NoAddress(service, fault) => match self.weigh_fault(service, fault, was_called, report) {
                 Some((_, remedy)) if has_alternative && matches!(fault, NameFault::NoSuchPod(_)) => {
                     (Certainty::Likely, remedy)
@@ -91,12 +97,7 @@ impl<'s> NameSearch<'s> {
         let why = resolution.describe_failure(index)?;
         let message =
             format!("{client} has the host {host} in its configuration, but this name does not resolve: {why}.");
-        // A script may only print the name.
-        let is_used = was_called
-            || self.address.has_scheme_or_port()
-            || self.setting.has_key(&CALLED_KEYS)
-            || self.setting.has_key(&["advertis"]);
-        let certainty = certainty.max(Certainty::sure_if(is_used));
+        let certainty = certainty.max(Certainty::sure_if(was_called || self.is_used()));
         let topic: &str = match &resolution.answer {
             NameAnswer::NoAddress(_, NameFault::OtherDomain(domain)) => domain,
             NameAnswer::NoAddress(service, _) => &service.hostname,
@@ -107,6 +108,11 @@ impl<'s> NameSearch<'s> {
         // The cluster's domain may only be assumed, so the call can still be made and fail for another reason.
         let has_other_domain = matches!(resolution.answer, NameAnswer::NoAddress(_, NameFault::OtherDomain(_)));
         named.filter(|_| has_other_domain && certainty != Certainty::Sure && !report.has_mesh)
+    }
+
+    /// Returns whether the name is surely dialled. A script may only print it.
+    fn is_used(&self) -> bool {
+        self.address.has_scheme_or_port() || self.setting.has_key(&CALLED_KEYS) || self.setting.has_key(&["advertis"])
     }
 
     /// Returns how sure it is that the name has no address, and the remedy. Returns `None` if it probably gets one.

@@ -14,8 +14,10 @@ use crate::mesh::facts::{
 };
 use crate::mesh::index::Index;
 use crate::mesh::peer_authentication::pod_mtls_mode;
+use crate::mesh::protocol::ListenerProtocol;
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::waypoint::find_service_waypoint;
+use crate::mesh::xds::inbound::find_inbound_port;
 use crate::net::{HBONE_PORT, Ktime, Name};
 use rustc_hash::FxHashMap as HashMap;
 use std::collections::BTreeSet;
@@ -81,6 +83,16 @@ impl<'i> ServerComparison<'i> {
             find_least_loss(former.chain(old.is_empty().then_some(None)), end)
         });
         losses.min_by_key(|loss| !loss.is_total)
+    }
+
+    /// Returns whether a server of this call has a policy that decides by the path or the host, after the change.
+    pub fn checks_address(&self, way: &CallPrediction) -> bool {
+        let pods = way.reach.servers.iter().filter_map(|(workload, _)| self.workloads[1].get(workload));
+        let policies = pods.flat_map(|pod| find_own_policies(ProxyScope::new(self.indexes[1], pod, self.as_of)).0);
+        let rules = policies.filter(|own| own.action != AuthorizationAction::Audit).flat_map(|own| &own.rules);
+        rules
+            .flat_map(|rule| rule.to.iter().flatten())
+            .any(|own| matches!(own.attribute, Attribute::Path | Attribute::Host))
     }
 
     /// Returns the RequestAuthentications on the way to a server in both states, for each server where they differ.
@@ -154,6 +166,12 @@ impl<'i> CallEnd<'i> {
         matches!(*self.scope.proxy.enrolment, Enrolment::Ambient(_))
     }
 
+    fn is_opaque(self) -> bool {
+        let is_tcp =
+            || find_inbound_port(&self.scope, self.port).is_some_and(|own| own.protocol == ListenerProtocol::Tcp);
+        self.is_ambient() || matches!(*self.scope.proxy.enrolment, Enrolment::Sidecar(_)) && is_tcp()
+    }
+
     fn bypasses_proxy(self) -> bool {
         STATUS_PORTS.contains(&self.port)
             || matches!(&*self.scope.proxy.enrolment, Enrolment::Sidecar(proxy)
@@ -168,8 +186,8 @@ impl<'i> CallEnd<'i> {
     fn decide(self, condition: &AttributeMatch, action: &AuthorizationAction) -> Option<bool> {
         let AttributeMatch { attribute, values, not_values } = condition;
         let is_absent = match attribute {
-            // ztunnel fails safe.
-            _ if self.is_ambient() && attribute.is_http_only() => return Some(*action != AuthorizationAction::Allow),
+            // A proxy that reads no HTTP fails safe.
+            _ if attribute.is_http_only() && self.is_opaque() => return Some(*action != AuthorizationAction::Allow),
             Attribute::DestinationPort => {
                 let [is_in, is_out] =
                     [values, not_values].map(|all| all.iter().any(|value| value.parse() == Ok(self.port)));
