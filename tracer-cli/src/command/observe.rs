@@ -192,7 +192,7 @@ impl<'o> Observer<'o> {
         let is_of_subject = self.subject.accept(&record);
         let bears = |server: Option<&str>| is_of_subject && (server.is_none() || self.subject.is_about_server(&record));
         self.source.peers.add_record(&record, range, bears);
-        if !range.contains(record.time) || !is_of_subject {
+        if range.count_flows(&record) == 0 || !is_of_subject {
             return;
         }
         self.unmet.get_or_insert_with(|| self.subject.clone()).remove_met(&record);

@@ -115,6 +115,23 @@ fn selects_records_by_filters_number_and_time() {
 }
 
 #[test]
+fn a_repeated_problem_or_gap_counts_from_its_first_time() {
+    let repeated = r#""repeated":{"count":9,"since":"2026-11-23T10:00:10Z","various":[]},"outcome""#;
+    let problem = record(20, "rejected", "app", 9300).replace(r#""outcome""#, repeated);
+    let gap = problem
+        .replace(r#""class":"rejected""#, r#""class":"undetermined","failure":{"gap":"long-wait"}"#)
+        .replace("first-request", "failure");
+    for (line, text) in [(problem, "plaintext-to-strict"), (gap, "long-wait")] {
+        let file = journal(&[record(1, "unmeshed", "app", 80).replace("plaintext-to-strict", "no-sidecars"), line]);
+        for (until, is_shown) in [("2026-11-23T10:00:15Z", true), ("2026-11-23T10:00:05Z", false)] {
+            let output = observe(file.path(), &["--until", until, "--fail-on", "rejected"]);
+            let all = stdout(&output).to_owned() + &String::from_utf8_lossy(&output.stderr);
+            assert_eq!(all.contains(text), is_shown, "{until}: {all}");
+        }
+    }
+}
+
+#[test]
 fn counts_invalid_lines_other_versions_and_losses() {
     let mut other_version = record(2, "rejected", "app", 9300);
     other_version = other_version.replace(r#""version":"v1""#, r#""version":"v9""#);

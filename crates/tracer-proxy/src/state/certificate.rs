@@ -3,7 +3,8 @@
 use crate::Name;
 use jiff::Timestamp;
 
-const MAX_NAMES: usize = 8;
+/// One certificate can serve hundreds of sites.
+const MAX_NAMES: usize = 1024;
 
 const UTC_TIME: u8 = 0x17;
 const GENERALIZED_TIME: u8 = 0x18;
@@ -84,5 +85,22 @@ impl<'a> Iterator for DerElements<'a> {
         let (content, rest) = rest.split_at_checked(length)?;
         self.0 = rest;
         Some((tag, content))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn element(tag: u8, content: &[u8]) -> Vec<u8> {
+        [&[tag, 0x82][..], &u16::try_from(content.len()).unwrap().to_be_bytes(), content].concat()
+    }
+
+    #[test]
+    fn keeps_the_names_of_many_sites() {
+        let names = (0..300).flat_map(|site| element(DNS_NAME, format!("s{site}.example").as_bytes()));
+        let value = element(4, &element(0x30, &Vec::from_iter(names)));
+        let extensions = element(0x30, &element(0x30, &[element(6, SUBJECT_ALT_NAME), value].concat()));
+        assert_eq!(find_names(&extensions).unwrap().last().unwrap(), "s299.example");
     }
 }

@@ -11,7 +11,9 @@ use tracer_istio::net::Name;
 /// the failures of its time range.
 pub(super) async fn remove_problems(source: &impl WhySource, subject: &Subject, answer: &mut WhyAnswer) {
     let own = answer.subject.split_once('/').map(|(namespace, _)| namespace).or(subject.namespace());
-    let is_other = |problem: &Problem| list_namespaces(problem).iter().all(|name| Some(name.as_str()) != own);
+    let is_other = |problem: &Problem| {
+        subject.address().is_none() && list_namespaces(problem).iter().all(|name| Some(name.as_str()) != own)
+    };
     let checked = answer.earlier.iter().chain(answer.troubles.iter().filter(|problem| is_other(problem)));
     let namespaces: BTreeSet<Name> = checked.flat_map(list_namespaces).collect();
     let missing = source.find_deleted_namespaces(namespaces).await;

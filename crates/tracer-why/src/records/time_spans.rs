@@ -5,7 +5,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
-use tracer_api::Gap;
+use tracer_api::{Gap, Record};
 use tracer_istio::gap::GapKind;
 use tracer_recording::replay::PlayedTape;
 
@@ -52,6 +52,22 @@ impl TimeRange {
 
     pub fn contains(self, time: Timestamp) -> bool {
         (self.since..=self.until).contains(&time)
+    }
+
+    /// Returns the number of a fold's flows in this range. Any other record counts as 1 if it bears on the range.
+    pub fn count_flows(self, record: &Record) -> u64 {
+        // A record for many flows has the time of the last one.
+        let first = record.repeated.as_ref().map_or(record.time, |repeated| repeated.since.min(record.time));
+        if !record.is_folded() {
+            let is_gap = || record.gap().is_some();
+            let is_around = first < self.since && record.time > self.until && (record.flow_count() > 2 || is_gap());
+            let overlaps = self.contains(first) || is_around;
+            u64::from(self.contains(record.time) || overlaps && (record.has_problem() || is_gap()))
+        } else if self.contains(first) && self.contains(record.time) {
+            record.flow_count()
+        } else {
+            record.folded_flows().filter(|flow| self.contains(flow.time)).count() as u64
+        }
     }
 
     /// Returns whether the tape may have inputs in this range.

@@ -136,16 +136,7 @@ impl SearchResult {
 
     /// Adds a record. With its `shape`, the next record of that shape takes less time.
     pub fn add_record(&mut self, record: &Record, shape: Option<RecordShape>, subject: &Subject, range: TimeRange) {
-        // A record for many flows has the time of the last one.
-        let first = record.repeated.as_ref().map_or(record.time, |repeated| repeated.since.min(record.time));
-        let in_range = if range.contains(first) && range.contains(record.time) && record.is_folded() {
-            record.flow_count()
-        } else if record.is_folded() {
-            record.folded_flows().filter(|flow| range.contains(flow.time)).count() as u64
-        } else {
-            let is_around = first < range.since && record.time > range.until && record.flow_count() > 2;
-            u64::from(range.contains(record.time) || record.has_problem() && (range.contains(first) || is_around))
-        };
+        let in_range = range.count_flows(record);
         if in_range == 0 {
             return;
         }

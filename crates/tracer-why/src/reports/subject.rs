@@ -117,6 +117,10 @@ impl Subject {
         if let SubjectScope::Namespace(own) = &self.scope { Some(own) } else { None }
     }
 
+    pub(crate) fn address(&self) -> Option<IpAddr> {
+        if let SubjectScope::Address(own) = self.scope { Some(own) } else { None }
+    }
+
     pub(crate) fn is_address(&self, address: IpAddr) -> bool {
         self.scope == SubjectScope::Address(address)
     }

@@ -151,13 +151,16 @@ fn find_own_faults(inquiry: Inquiry<'_>, proxy: &AskedProxy, state: &ProxyState,
             }
             None => continue,
         };
-        // A gateway also has the certificates of other sites.
+        // A gateway also has the certificates of other sites, and the authorities of their clients.
+        let secret = certificate.secret.strip_suffix("-cacert").filter(|_| certificate.role == CertificateRole::Root);
+        let mut all = state.certificates.iter().flatten();
+        let of_site = secret.and_then(|secret| all.find(|own| own.secret == secret)).unwrap_or(certificate);
         let has_host = |host: &str| {
             let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));
-            certificate.names.iter().any(|name| name == host || wildcard.as_deref() == Some(name))
+            of_site.names.iter().any(|name| name == host || wildcard.as_deref() == Some(name))
         };
         let is_asked = inquiry.subject.includes(&proxy.workload) || inquiry.subject.host().is_some_and(has_host);
-        if certificate.role != CertificateRole::Server || is_asked {
+        if of_site.role != CertificateRole::Server || is_asked {
             let object = format!("certificate {}", certificate.secret);
             let says = format!("uses the {object}, which {lack}.");
             let hosts = certificate.names.iter().filter(|_| certificate.role == CertificateRole::Server).take(3);

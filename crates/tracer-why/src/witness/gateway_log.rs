@@ -2,7 +2,7 @@
 
 use super::hearing::{AskedProxy, Hearing};
 use super::log_entry::{LoggedVerdict, describe_details, describe_response, judge_entry};
-use super::sidecar_log::{BackendReplies, Writer};
+use super::sidecar_log::{BackendReplies, Writer, may_be_own_refusal};
 use super::{Inquiry, Relation};
 use crate::reports::problems::MAX_EXAMPLES;
 use crate::reports::state::MIN_SILENCE;
@@ -169,7 +169,7 @@ impl<'e> Lines<'e> {
         let (proxy, of_sidecar) =
             if let Writer::Sidecar(sidecar, own) = writer { (sidecar, Some(own)) } else { (proxy, None) };
         let is_in_range = inquiry.range.contains(entry.time);
-        if matches!(writer, Writer::Unknown) && is_in_range {
+        if is_in_range && (matches!(writer, Writer::Unknown) || may_be_own_refusal(entry)) {
             self.unattributed = Some(entry);
         }
         if entry.status.is_some() {
@@ -196,7 +196,7 @@ impl<'e> Lines<'e> {
                 .map_or_else(|| describe_response(entry.status, &entry.flags), |own| format!("gRPC's status {own}"));
             let backend = find_backend(entry).unwrap_or("a backend");
             return Some(format!(
-                "it has forwarded {status} from {backend}, and no log shows whether a sidecar or the application wrote that"
+                "it has answered {status} for {backend}, and no log shows whether a proxy or the application wrote that"
             ));
         }
         let (backend, count) = self.unanswered.iter().find(|(_, count)| **count >= MIN_FAILURES)?;

@@ -22,9 +22,12 @@ pub(super) fn add_failures(inquiry: Inquiry<'_>, failures: Vec<LoggedFailure>, a
         let find = |problems: &[Problem]| -> Vec<usize> {
             (0..problems.len()).filter(|index| is_same(&problems[*index], &logged)).collect()
         };
-        // Without TLS, the gateway's daemon has seen these answers, and has judged their clients.
+        // Without TLS, the gateway's daemon has seen these answers, and has judged their clients. A line without a
+        // server name can be one of TLS too, so the daemon must have counted most of them.
         let among_strays = find(&answer.stray[..known[1]]);
-        let is_stray = !among_strays.is_empty() && (failure.is_stray || !failure.is_tls);
+        let judged = among_strays.iter().map(|index| answer.stray[*index].count).fold(0, u64::saturating_add);
+        let is_judged = !failure.is_tls && judged > logged.count / 2;
+        let is_stray = !among_strays.is_empty() && (failure.is_stray || is_judged);
         let (problems, matches) = if is_stray {
             (&mut answer.stray, among_strays)
         } else {

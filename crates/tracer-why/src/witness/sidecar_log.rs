@@ -89,7 +89,7 @@ impl<'e> BackendReplies<'e> {
         });
         match line {
             Some((proxy, line)) if is_own_reply(line) => Writer::Sidecar(proxy, line),
-            None if is_refusal(entry) => Writer::Unknown,
+            line if is_refusal(entry) && line.is_none_or(|(_, line)| line.details.is_none()) => Writer::Unknown,
             _ => Writer::Other,
         }
     }
@@ -103,6 +103,11 @@ fn is_outbound(proxy: &AskedProxy, entry: &AccessEntry) -> bool {
 
 fn is_refusal(entry: &AccessEntry) -> bool {
     super::log_entry::is_refusal(entry.status, entry.grpc_status)
+}
+
+/// Returns whether a log's format lacks the details that show whether its proxy has refused this request.
+pub(super) fn may_be_own_refusal(entry: &AccessEntry) -> bool {
+    entry.details.is_none() && is_refusal(entry) && judge_entry(entry).is_none()
 }
 
 fn is_own_reply(entry: &AccessEntry) -> bool {
@@ -128,14 +133,21 @@ pub(super) fn explain_problems(range: TimeRange, hearing: &Hearing, problems: &m
                 });
             let is_client = problem.tracks.iter().any(|track| track.client == proxy.workload);
             let clients = problem.tracks.iter().filter_map(|track| hearing.pods.get(&track.client)).flatten();
+            // Behind a gateway, a sidecar logs the address of the gateway's client.
+            let is_forwarded = clients.clone().any(|pod| pod.role == ProxyRole::Gateway);
             let clients: Vec<_> = clients.filter_map(|pod| pod.ip).collect();
+            let needs_client = problem.reason.is_none() && !is_forwarded && !clients.is_empty();
+            // A ztunnel logs the calls of all pods of its node.
+            let is_of_pod = |ip: Option<IpAddr>| proxy.pod.role == ProxyRole::Sidecar || ip == proxy.pod.ip;
             let is_of_problem = |entry: &&AccessEntry| {
                 let is_on_side = if is_outbound(proxy, entry) {
-                    is_client && find_service(entry).is_some_and(|(host, _)| is_destination(problem, host))
+                    is_client
+                        && is_of_pod(entry.downstream_ip)
+                        && find_service(entry).is_some_and(|(host, _)| is_destination(problem, host))
                 } else {
-                    // A ztunnel logs the calls of all pods of its node.
                     is_server
-                        && (proxy.pod.role == ProxyRole::Sidecar || entry.upstream.map(|own| own.ip()) == proxy.pod.ip)
+                        && is_of_pod(entry.upstream.map(|own| own.ip()))
+                        && entry.downstream_ip.is_none_or(|ip| !needs_client || clients.contains(&ip))
                 };
                 is_on_side
                     && problem.first.duration_since(entry.time) <= VERDICT_DELAY

@@ -132,7 +132,7 @@ fn the_gap_stays_unless_every_pod_is_covered_for_the_whole_time() {
         ),
         (
             &|world| _ = world.log("gateway", (0..9, 1), &entry("/home 403 - via_upstream front")),
-            "no log shows whether a sidecar",
+            "no log shows whether a proxy",
         ),
     ];
     for (change, text) in cases {
@@ -637,4 +637,49 @@ fn the_log_adds_the_status_to_a_flag_that_the_kernel_has_inferred() {
     world.calls(("gateway", "front"), (800..NOW, 10), &timeout);
     let answer = world.log("gateway", (800..NOW, 10), &entry("/home 504 UT response_timeout front")).ask(SITE);
     assert_eq!(answer.troubles.iter().flat_map(|own| &own.responses).collect::<Vec<_>>(), ["504 UT"]);
+}
+
+#[test]
+fn a_refusal_in_a_log_without_details_leaves_the_gap() {
+    for (at_gateway, at_sidecar, has_gap) in
+        [("-", "-", true), ("via_upstream", "-", true), ("via_upstream", "via_upstream", false)]
+    {
+        let mut world = healthy_site();
+        world.log("gateway", (600..NOW, 5), &entry(&format!("/pay 403 - {at_gateway} front")));
+        let line = entry(&format!("/pay 403 - {at_sidecar} -"));
+        world.log("front", (600..NOW, 5), &AccessEntry { direction: Some(TrafficDirection::Inbound), ..line });
+        assert_eq!(gaps(&world.ask(SITE)) == ["gateway-tls"], has_gap, "{at_gateway} {at_sidecar}");
+    }
+}
+
+#[test]
+fn the_line_of_another_client_explains_no_problem() {
+    let open = json!({ "class": "rejected", "reason": null, "scope": "connection" });
+    for (client, expected) in [("front", "30 authorization-denied"), ("another", "30 ?")] {
+        let denial = AccessEntry {
+            termination_details: Some("rbac_access_denied_matched_policy[none]".into()),
+            downstream_ip: Some(address(client)),
+            ..AccessEntry::default()
+        };
+        let mut world = World::default();
+        world.add_proxy("db", "db-0");
+        world.add_proxy("front", "front-0");
+        world.calls(("front", "db"), (600..NOW, 10), &open).log("db", (600..NOW, 1), &denial);
+        assert_eq!(list(&world.ask("shop/front").troubles), [expected]);
+    }
+}
+
+#[test]
+fn a_few_strays_of_the_kernel_hide_no_outage_without_a_server_name() {
+    let mut stray = rejected("no-route");
+    stray["failure"] = json!({ "status": 404, "response_flag": "NR" });
+    stray["evidence"] = json!([{ "kind": "stray-client", "leg": "app", "says": "" }]);
+    stray["gateway"] = json!(route("/", "front").gateway);
+    stray["gateway"]["backends"] = json!([]);
+    for (step, expected) in [(100, &["100 no-route"][..]), (3, &[])] {
+        let mut world = healthy_site();
+        let line = AccessEntry { server_name: None, ..entry("/new 404 NR route_not_found -") };
+        world.calls(("scanner", "gateway"), (600..NOW, step), &stray).log("gateway", (600..NOW, 3), &line);
+        assert_eq!(list(&world.ask("shop/gateway").troubles), expected);
+    }
 }

@@ -223,3 +223,16 @@ fn a_gateway_is_asked_only_for_the_routes_that_are_compared() {
         assert_eq!(world.asked.take()[0].scheme, expected);
     }
 }
+
+#[test]
+fn the_authority_of_another_sites_clients_is_no_fault() {
+    for (site, faults) in [(SITE, 1), ("blog.example", 0)] {
+        let mut world = healthy_site();
+        let own = state(&mut world, "gateway");
+        load_certificate(own, site, 99_999);
+        let (role, secret) = (CertificateRole::Root, "kubernetes://public-cacert".into());
+        let authority = LoadedCertificate { role, secret, names: Vec::new(), valid_from: None, expires: at(800) };
+        own.certificates.as_mut().unwrap().push(authority);
+        assert_eq!(world.ask(SITE).troubles.len(), faults, "{site}");
+    }
+}

@@ -201,7 +201,14 @@ fn a_deleted_namespace_is_no_problem_of_the_cluster() {
         is_listed
     };
     assert!(lists_problem(&[]));
+    let records = std::process::Command::new(env!("CARGO_BIN_EXE_mesh-tracer"))
+        .args(["observe", "--rejected", "-o", "json", "--tape"])
+        .arg(tape.file.path())
+        .output()
+        .unwrap();
+    let record: Value = serde_json::from_slice(records.stdout.split(|byte| *byte == b'\n').next().unwrap()).unwrap();
     tape.delete_namespace();
+    assert!(lists_problem(&[record["client"]["ip"].as_str().unwrap()]));
     assert!(!lists_problem(&[]) && lists_problem(&["--all"]) && lists_problem(&["-n", &tape.namespace]));
 }
 
