@@ -559,6 +559,29 @@ fn keeps_the_order_of_a_jobs_calls_within_a_limit_and_for_a_while() {
 }
 
 #[test]
+fn a_jobs_check_of_a_port_ends_only_its_failed_connects() {
+    use tracer_engine::record::{DataplaneMode, Traffic};
+    for (reason, mesh, has_ended) in [
+        (Reason::Refused, DataplaneMode::None, true),
+        (Reason::Refused, DataplaneMode::Sidecar, false),
+        (Reason::PlaintextToStrict, DataplaneMode::None, false),
+    ] {
+        let (mut flow_metrics, _, exposition) = register(10_000);
+        let (mut failed, mut check) = (rejected(), FlowRecord { traffic: Traffic::Probe, ..rejected() });
+        failed.verdict.reason = Some(reason);
+        (check.verdict.class, check.verdict.reason) = (Class::Undetermined, Some(Reason::NoPayload));
+        for (second, record) in [(1, failed), (3, check)] {
+            let Record::Flow(mut flow) = of_job("hook", second, record) else { unreachable!() };
+            let Attribution::Pod(job) = &mut flow.client.identity else { unreachable!() };
+            job.mesh = mesh;
+            flow_metrics.record(&Record::Flow(flow));
+        }
+        let text = exposition.encode(ExpositionFormat::Classic).unwrap();
+        assert_eq!(text.contains("\nmeshtracer_job_last_success"), has_ended, "{reason:?} {mesh:?}");
+    }
+}
+
+#[test]
 fn a_jobs_failed_lookup_ends_when_it_resolves_the_same_name() {
     let (mut flow_metrics, _, exposition) = register(10_000);
     let resolved = || FlowRecord { scope: VerdictScope::Lookup, ..healthy() };

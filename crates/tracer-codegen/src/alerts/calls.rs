@@ -157,10 +157,10 @@ fn job_rule() -> AlertRule {
         format!("max by ({by}) (last_over_time(meshtracer_job_last_{result}_timestamp_seconds[1h]))")
     };
     let failures = select_last("failure", &format!("{peers}, reason, cause"));
-    // A Job that runs every minute also has a rate, and keeps the alert that came first.
+    // A frequent Job also has a rate. That alert can be pending after each run without ever firing.
     let expression = format!(
         "{failures} unless {failures} < on ({peers}) group_left () {} \
-         unless on ({CLIENT}, reason) (ALERTS{{alertname=~\"{}\"}} \
+         unless on ({CLIENT}, reason) (ALERTS{{alertname=~\"{}\",alertstate=\"firing\"}} \
          unless on ({CLIENT}, reason) ALERTS{{alertname=\"{name}\",alertstate=\"firing\"}})",
         select_last("success", &peers),
         [Alert::Rejected, Alert::Unanswered, Alert::Failed].map(Alert::code).join("|"),

@@ -12,7 +12,7 @@ use prometheus_client::registry::{Registry, Unit};
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::atomic::AtomicU64;
-use tracer_engine::record::{Attribution, EvidenceKind, FlowRecord, Reporter, Traffic, VerdictScope};
+use tracer_engine::record::{Attribution, DataplaneMode, EvidenceKind, FlowRecord, Reporter, Traffic, VerdictScope};
 use tracer_engine::socket::{Lookup, LookupResult};
 use tracer_istio::net::{Ktime, Name};
 use tracer_istio::verdict::{Class, Reason, ReasonTrait, Symptom};
@@ -68,7 +68,8 @@ impl JobMetrics {
             self.end_failed_lookups(record, &pod.pod.namespace);
             return;
         }
-        if !is_of_job || (*reporter, *traffic) != (Reporter::Source, Traffic::App) {
+        let ends_wait = is_of_job && pod.mesh == DataplaneMode::None && self.is_awaited_port(record);
+        if !is_of_job || *reporter != Reporter::Source || *traffic != Traffic::App && !ends_wait {
             return;
         }
         let is_later_request = *scope == VerdictScope::Failure;
@@ -81,7 +82,7 @@ impl JobMetrics {
             || record.find_noise().is_some()
             || *symptom == Some(Symptom::ApplicationError)
             || failure.as_ref().is_some_and(|failure| failure.gap.is_some());
-        let has_succeeded = (verdict.class != Class::Undetermined || record.bytes_received > 0)
+        let has_succeeded = (verdict.class != Class::Undetermined || record.bytes_received > 0 || ends_wait)
             && !record.evidence.iter().any(|line| line.kind == EvidenceKind::NoSuccess);
         if verdict.class == Class::Rejected && !is_excused {
             let labels = RejectionLabels { peers, ..RejectionLabels::of(record) };
@@ -103,6 +104,17 @@ impl JobMetrics {
             if let Some(time) = latest {
                 self.successes.set(peers, time, *at, &pod.pod.namespace);
             }
+        }
+    }
+
+    /// Returns whether this is a check of a port, as by `nc -z`, whose earlier tries have only failed to connect.
+    fn is_awaited_port(&self, record: &FlowRecord) -> bool {
+        const NO_CONNECTION: [Reason; 4] =
+            [Reason::Refused, Reason::TimedOut, Reason::Unreachable, Reason::AppNotListening];
+        record.verdict.reason == Some(Reason::NoPayload) && {
+            let peers = PeerLabels::of(record).prefer_service();
+            let mut failures = self.failures.known.keys().filter(|labels| labels.peers == peers).peekable();
+            failures.peek().is_some() && failures.all(|labels| NO_CONNECTION.map(Reason::code).contains(&labels.reason))
         }
     }
 
