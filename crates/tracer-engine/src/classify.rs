@@ -185,10 +185,8 @@ impl Classifier {
             return Decision::Wait(Some(stalled_at));
         }
         let upstream_deadline = established_at + MAX_UPSTREAM_WAIT;
-        if flow.is_complete()
-            && now < upstream_deadline
-            && remaining.iter().any(|candidate| lacks_upstream(flow, candidate))
-        {
+        let awaits_upstream = || flow.is_complete() && remaining.iter().any(|own| lacks_upstream(flow, own));
+        if now < upstream_deadline && (flow.may_have_dropped_local_leg() || awaits_upstream()) {
             return Decision::Wait(Some(upstream_deadline));
         }
         if now < deadline {

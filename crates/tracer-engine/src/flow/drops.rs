@@ -7,8 +7,10 @@ use super::sharded_map::KeyedHasher;
 use crate::socket::{DroppedSegment, Segment};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::net::IpAddr;
 use std::time::Duration;
 use tracer_istio::net::{Cookie, Endpoint, Ktime, Name};
+use tracer_istio::verdict::sidecar_address::is_sidecar_address;
 
 /// The kernel's drop reasons, each with the number of segments.
 pub type DropReasons = SmallVec<[(Name, u64); 1]>;
@@ -56,6 +58,8 @@ pub(super) struct DropTable {
     finished_attempts: HashMap<u32, Ktime>,
     /// The keys of `finished_attempts` by age.
     finished_order: VecDeque<u32>,
+    /// The last few pods in which a SYN of the sidecar to the application was dropped, each with the latest time.
+    behind_sidecars: VecDeque<(IpAddr, Ktime)>,
 }
 
 /// How long a drop is kept. This time exceeds the kernel's default timeout for a connection attempt.
@@ -63,6 +67,7 @@ const RETENTION: Duration = Duration::from_secs(150);
 /// How long a SYN may wait in a queue before the kernel drops it.
 const MAX_QUEUE_TIME: Duration = Duration::from_secs(10);
 const MAX_ENTRIES: usize = 8192;
+const MAX_SIDECARS: usize = 32;
 
 impl DropTable {
     /// Adds a dropped segment. `patience` is how long a dropped SYN waits for a matching socket on this node. If no
@@ -78,6 +83,11 @@ impl DropTable {
         };
         if matches!(key, DropKey::Handshake(client_isn) if self.finished_attempts.contains_key(&client_isn)) {
             return;
+        }
+        if matches!(segment, Segment::Syn { .. }) && is_sidecar_address(client.ip) {
+            self.behind_sidecars.retain(|(pod, _)| *pod != server.ip);
+            self.behind_sidecars.truncate(MAX_SIDECARS - 1);
+            self.behind_sidecars.push_front((server.ip, *at));
         }
         let in_handshake = matches!(key, DropKey::Handshake(_));
         let entries_before = self.drops.len();
@@ -99,6 +109,10 @@ impl DropTable {
                 self.unmatched_syns.insert((*at + patience, self.last_serial), *client_isn);
             }
         }
+    }
+
+    pub(super) fn has_dropped_syn_of_sidecar(&self, pod: IpAddr, since: Ktime) -> bool {
+        self.behind_sidecars.iter().any(|(own, at)| *own == pod && *at >= since)
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Legs and flows as the kernel showed them. A leg is one TCP connection with its two sockets. A flow is the
 //! application's leg, with the legs that proxies opened for it.
 
-use super::drops::ConnectionDrops;
+use super::drops::{ConnectionDrops, DropTable};
 use super::role::{self, ProxyLookalike, SocketRole};
 use super::shed::ShedNamespaces;
 use super::tunnels::TunnelTable;
@@ -135,6 +135,7 @@ pub struct FlowView<'a> {
     /// The tunnels into pods of this node, and what ztunnel did with the connections in them.
     pub tunnels: &'a TunnelTable,
     pub(super) shed: &'a ShedNamespaces,
+    drops: &'a DropTable,
 }
 
 impl LegKey {
@@ -352,6 +353,7 @@ impl<'a> FlowView<'a> {
             is_unused_tunnel: table.is_unused_tunnel(root),
             tunnels: &table.tunnels,
             shed: &table.shed,
+            drops: &table.drops,
         };
         if !table.drops.is_empty() {
             let mut dropped = SmallVec::new();
@@ -421,6 +423,14 @@ impl<'a> FlowView<'a> {
     /// Returns whether a SYN of the flow is unanswered.
     pub fn is_connecting(&self) -> bool {
         self.legs().any(Leg::is_connecting)
+    }
+
+    /// Returns whether the destination's sidecar may still be connecting to the application, although that socket has had
+    /// no event yet.
+    pub fn may_have_dropped_local_leg(&self) -> bool {
+        let mut accepted = self.legs().filter_map(|leg| leg.server.as_ref());
+        self.local.is_empty()
+            && accepted.any(|own| self.drops.has_dropped_syn_of_sidecar(own.socket.local.ip, own.started_at))
     }
 
     /// Returns the latest time at which a leg of the flow became ESTABLISHED.

@@ -210,7 +210,11 @@ fn trap_08_reports_a_full_accept_queue() {
 
 #[test]
 fn reports_a_full_accept_queue_behind_a_sidecar() {
-    for (drop_reason, reason) in [(Some("TCP_LISTEN_OVERFLOW"), Reason::Dropped), (None, Reason::TimedOut)] {
+    let full = Some("TCP_LISTEN_OVERFLOW");
+    // The kernel may skip the probes at the first retransmission.
+    for (drop_reason, first_seen, reason) in
+        [(full, 1, Reason::Dropped), (full, 7, Reason::Dropped), (None, 1, Reason::TimedOut)]
+    {
         let mut kernel = DroppingKernel::new();
         let mut app = kernel.lab.connect_captured(WEB, "10.244.1.20:9400");
         kernel.lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
@@ -221,9 +225,9 @@ fn reports_a_full_accept_queue_behind_a_sidecar() {
         if let Some(drop_reason) = drop_reason {
             kernel.drop_syn(&local, drop_reason, local.client.remote);
         }
-        kernel.lab.wire.advance(Duration::from_secs(1));
+        kernel.lab.wire.advance(Duration::from_secs(first_seen));
         kernel.lab.wire.retransmit(&local, 1);
-        kernel.lab.wire.advance(Duration::from_secs(9));
+        kernel.lab.wire.advance(Duration::from_secs(10 - first_seen));
         kernel.lab.wire.fail(&local, ConnectError::Abandoned);
         kernel.lab.wire.reset(&up, Sender::Server);
         kernel.lab.wire.close(&app, Sender::Server);
