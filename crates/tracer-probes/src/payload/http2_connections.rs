@@ -188,7 +188,13 @@ impl Connection {
             self.table.cancel_miss();
         }
         match self.join(piece, is_continued) {
-            Reading::Nothing if has_missed => Reading::Unreadable,
+            // A server also resets a stream without an error after its trailers, which may be among the missed frames.
+            Reading::Nothing
+            | Reading::Error(Answer { error: Some(AnswerError::StreamCut(0) | AnswerError::StreamReset(0)), .. })
+                if has_missed =>
+            {
+                Reading::Unreadable
+            }
             reading => reading,
         }
     }
@@ -258,6 +264,9 @@ impl Connection {
         }
         if first.kind == PUSH_PROMISE || first.state & ENDED != 0 {
             return Reading::Nothing;
+        }
+        if first.looks_unary() && self.table.is_former_error(&head) {
+            return Reading::Unreadable;
         }
         let error = find_error(&head, &first.frame(&[]), rest);
         let lacks_status =
@@ -354,6 +363,19 @@ mod tests {
             let pieces = between.into_iter().chain([trailers(2, b"\xbe"), trailers(3, b"\xbe")]);
             let changes: Vec<_> = pieces.filter_map(|piece| all.read(Ktime(0), &socket, piece)).collect();
             assert_eq!(changes, [SocketChange::StatusUnknown], "{between:?}");
+        }
+    }
+
+    #[test]
+    fn a_reset_without_an_error_is_a_gap_after_missed_frames() {
+        for (serial, code, expected) in [(1, 0, Some(0)), (2, 0, None), (2, 8, Some(8))] {
+            let (mut all, socket, payload) = (Http2Connections::default(), socket(1, 1), [0, 0, 0, code]);
+            all.read(Ktime(0), &socket, trailers(0, INTERNAL));
+            let mut reset = trailers(serial, &payload);
+            (reset.start.kind, reset.start.flags) = (RST_STREAM, 0);
+            let change = all.read(Ktime(0), &socket, reset);
+            assert_eq!(error_of(change.as_ref()), expected.map(AnswerError::StreamCut));
+            assert_eq!(change == Some(SocketChange::StatusUnknown), expected.is_none());
         }
     }
 

@@ -97,6 +97,14 @@ impl DynamicTable {
         }
     }
 
+    /// Returns whether the error of this block is a recovered entry. A success can have its place by now.
+    pub(in crate::payload) fn is_former_error(&self, head: &Head) -> bool {
+        let is_former = |(field, serial): &(Field, Option<i64>)| {
+            matches!(field, Field::GrpcStatus(Some(1..))) && serial.is_some_and(|serial| serial <= 0)
+        };
+        self.is_aligned && head.fields.iter().any(is_former)
+    }
+
     /// Forgets an aligned table by which a gRPC answer ends without a status.
     pub(super) fn check_alignment(&mut self, head: &mut Head, kind: BlockKind) {
         let needs_status = kind != BlockKind::Head && matches!(head.status, None | Some(200));
