@@ -1,4 +1,4 @@
-# Tests and publishes a release for every tag such as v0.1.0. `cargo xtask release test` tests the build and the
+# Tests and publishes a release for every tag such as v0.2.0. `cargo xtask release test` tests the build and the
 # publication on one machine.
 name: release
 on:

@@ -11,4 +11,4 @@ images:
 # No image is published yet. Set your own with `kustomize edit set image mesh-tracer=REGISTRY/mesh-tracer:TAG`.
 - name: mesh-tracer
   newName: mesh-tracer
-  newTag: 0.1.0
+  newTag: 0.2.0

@@ -13,7 +13,7 @@ namespace: mesh-tracer
 
 image:
   repository: mesh-tracer
-  # The default is the version of the chart. To pin a digest: "0.1.0@sha256:..."
+  # The default is the version of the chart. To pin a digest: "0.2.0@sha256:..."
   tag: ""
 
 # For a private registry: [{name: registry-credentials}]

@@ -89,7 +89,7 @@ pub enum Command {
     Replay(ReplayArgs),
     /// Print the manifests for a cluster, for `kubectl apply`. This changes nothing in the cluster
     #[command(
-        before_help = "  mesh-tracer install --image registry.example.com/mesh-tracer:0.1.0 | kubectl apply -f -"
+        before_help = "  mesh-tracer install --image registry.example.com/mesh-tracer:0.2.0 | kubectl apply -f -"
     )]
     Install(Box<InstallArgs>),
     /// Check whether this node can be traced, or with --kube the nodes of a cluster, and how to fix problems

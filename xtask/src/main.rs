@@ -196,7 +196,7 @@ enum ReleaseTask {
     Build {
         #[command(flatten)]
         target: ReleaseTarget,
-        /// Fail if this tag does not match the version in Cargo.toml. The tag of version 0.1.0 is v0.1.0
+        /// Fail if this tag does not match the version in Cargo.toml. The tag of version 0.2.0 is v0.2.0
         #[arg(long)]
         tag: Option<String>,
     },

@@ -15,7 +15,7 @@ use crate::workspace::Workspace;
 
 #[derive(clap::Args)]
 pub(crate) struct PushArgs {
-    /// The image's name in the registry, such as registry.example.com/mesh-tracer:0.1.0
+    /// The image's name in the registry, such as registry.example.com/mesh-tracer:0.2.0
     image: String,
     /// Push the images of these architectures under the one name, separated by commas
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Architecture::HERE])]
@@ -29,7 +29,7 @@ pub(crate) struct PushArgs {
 pub(crate) fn push_image(workspace: &Workspace, PushArgs { image, arch, archive }: PushArgs) -> Result<()> {
     let registry = find_registry(&image).with_context(|| {
         format!(
-            "cannot push to {image:?}: it names no registry; try a name like registry.example.com/mesh-tracer:0.1.0"
+            "cannot push to {image:?}: it names no registry; try a name like registry.example.com/mesh-tracer:0.2.0"
         )
     })?;
     let archives = match archive {
@@ -70,9 +70,9 @@ mod tests {
 
     #[test]
     fn a_name_needs_the_host_of_a_registry() {
-        assert_eq!(find_registry("registry.example.com/team/mesh-tracer:0.1.0"), Some("registry.example.com"));
+        assert_eq!(find_registry("registry.example.com/team/mesh-tracer:0.2.0"), Some("registry.example.com"));
         assert_eq!(find_registry("localhost:5000/mesh-tracer"), Some("localhost:5000"));
-        for image in ["", "mesh-tracer:0.1.0", "team/mesh-tracer:0.1.0"] {
+        for image in ["", "mesh-tracer:0.2.0", "team/mesh-tracer:0.2.0"] {
             assert_eq!(find_registry(image), None, "{image}");
         }
     }

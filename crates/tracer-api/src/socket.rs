@@ -121,7 +121,7 @@ pub struct Refusal {
 pub struct Status {
     /// The version of the JSON format: `v1`.
     pub version: String,
-    /// The name and version of the program, such as `mesh-tracer 0.1.0`.
+    /// The name and version of the program, such as `mesh-tracer 0.2.0`.
     pub program: String,
     /// The daemon's node.
     pub node: Name,

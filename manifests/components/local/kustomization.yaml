@@ -4,4 +4,4 @@ kind: Component
 images:
 - name: mesh-tracer
   newName: localhost/mesh-tracer
-  newTag: 0.1.0
+  newTag: 0.2.0

@@ -73,7 +73,7 @@ fn parse_optional_name(text: &str) -> Result<String, String> {
 
 fn parse_image(text: &str) -> Result<String, String> {
     let is_valid = !text.is_empty() && text.chars().all(|c| c.is_ascii_graphic());
-    accept_if(is_valid, text, "an image such as registry.example.com/mesh-tracer:0.1.0")
+    accept_if(is_valid, text, "an image such as registry.example.com/mesh-tracer:0.2.0")
 }
 
 fn parse_selinux_type(text: &str) -> Result<String, String> {
