@@ -95,12 +95,7 @@ fn renew(budget: &mut Budget, at: u64) {
         let gain = (second - budget.second).min(SAVED_SECONDS) * POD_BUDGET.load();
         budget.credit = (budget.credit + gain as i32).min((SAVED_SECONDS * POD_BUDGET.load()) as i32);
         budget.second = second;
-        for used in
-            [&raw mut budget.connections, &raw mut budget.failures, &raw mut budget.blocks, &raw mut budget.new_peers]
-        {
-            // SAFETY: a field of a reference. LLVM would call `memset`, for whose frame the stack has no room.
-            unsafe { used.write_volatile(0) };
-        }
+        (budget.connections, budget.failures, budget.blocks, budget.new_peers) = (0, 0, 0, 0);
     }
 }
 

@@ -125,13 +125,18 @@ extern "C" fn claim_failed_dial(dial: *mut Dial, dialling: u64) -> u32 {
 /// Moves the dial of a socket to `to`, if there is one.
 #[unsafe(no_mangle)]
 #[inline(never)]
+#[expect(clippy::cast_ptr_alignment, reason = "`SocketInfo` puts both addresses at a multiple of 8")]
 pub extern "C" fn take_dial(cookie: u64, to: *mut DialBody) -> u32 {
     let Some(to) = argument(to) else { return 0 };
     for way in 0..WAYS {
         if let Some(dial) = DIALS.get_ptr_mut(find_slot(cookie, way)).and_then(argument)
             && dial.cookie() == cookie
         {
-            *to = dial.body();
+            // Without the volatile reads, LLVM copies the address byte by byte.
+            let words = (&raw const dial.info.remote).cast::<u64>();
+            // SAFETY: two words of a map, as `write_address` has written them.
+            to.address = unsafe { [read_volatile(words), read_volatile(words.add(1))] };
+            to.port = dial.info.remote_port.into();
             dial.set_cookie(0);
             return 1;
         }

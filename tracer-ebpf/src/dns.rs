@@ -547,7 +547,7 @@ unsafe fn copy_socket(from: &SocketInfo, to: *mut SocketInfo) {
     unsafe { copy_words(core::ptr::from_ref(from).cast(), to.cast(), size_of::<SocketInfo>() / 8) }
 }
 
-/// Copies word by word. An assignment would become a call of `memcpy`, with which Linux 6.1 exceeds its limit.
+/// Copies word by word. A long assignment would become a call of `memcpy`, with which Linux 6.1 exceeds its limit.
 ///
 /// # Safety
 /// Both pointers must be aligned to 8, and valid for `count` words.

@@ -95,8 +95,6 @@ pub extern "C" fn read_success(packet: *mut __sk_buff, cookie: u64, offset: u32,
     // has written to it.
     unsafe {
         (&raw mut (*copy).cookie).write_volatile(cookie);
-        (&raw mut (*copy).length_at).write_volatile(0);
-        (&raw mut (*copy).is_chunked).write_volatile(0);
         let span = PayloadSpan { sequence: 0, offset, length };
         let Some(length) = span.copy::<MAX_HEAD>(&SkBuffContext::new(packet), (&raw mut (*copy).words).cast()) else {
             return 0;
@@ -104,6 +102,13 @@ pub extern "C" fn read_success(packet: *mut __sk_buff, cookie: u64, offset: u32,
         if !matches!(parse_status(read_at(copy, 0)), 200..=203 | 205..=303 | 305..=399) {
             return 0;
         }
+        if let Some(head) = read_like_last(copy, span.length)
+            && (&raw const (*copy).cookie).read_volatile() == cookie
+        {
+            return head.pack();
+        }
+        (&raw mut (*copy).length_at).write_volatile(0);
+        (&raw mut (*copy).is_chunked).write_volatile(0);
         (&raw mut (*copy).length).write_volatile(length);
         (&raw mut (*copy).at).write_volatile(12);
         if take_four(
@@ -132,6 +137,29 @@ pub extern "C" fn read_success(packet: *mut __sk_buff, cookie: u64, offset: u32,
             return 0;
         }
         SuccessHead { length, next_part, body }.pack()
+    }
+}
+
+/// Reads a segment that is a whole response, and has `content-length` where the last head had it. The heads of one server
+/// are mostly alike, so this saves the search for each line.
+///
+/// # Safety
+/// `copy` must be valid for reads.
+#[inline(always)]
+unsafe fn read_like_last(copy: *const HeadCopy, length: u32) -> Option<SuccessHead> {
+    // SAFETY: the caller's promise.
+    unsafe {
+        let at = (&raw const (*copy).length_at).read_volatile();
+        let [first, second] = read_at(copy, at.checked_sub(16)?);
+        if first as u8 != b'\n' || !is_content_length([first >> 8 | second << 56, second >> 8]) {
+            return None;
+        }
+        let body = read_length(copy, at)?;
+        let end =
+            u64::from(length).checked_sub(body).filter(|end| (u64::from(at) + 6..=MAX_HEAD as u64).contains(end))?;
+        let [last] = read_at(copy, end as u32 - 4);
+        let next_part = if body == 0 { STATUS } else { BODY };
+        (last as u32 == u32::from_le_bytes(*b"\r\n\r\n")).then_some(SuccessHead { length: end as u32, next_part, body })
     }
 }
 

@@ -481,7 +481,6 @@ pub fn read_original_destination(address: u64) -> Option<([u64; 2], u16)> {
         return None;
     }
     let original = (entry & !INFO_BITS) + u64::from(NF_CONN__TUPLES.load());
-    // A read of both words at once would call `memset`.
     let words = [read_at_address(original, &TUPLE__ADDRESS)?, read_at_address(original + 8, &TUPLE__ADDRESS)?];
     Some((words, u16::from_be(read_at_address(original, &TUPLE__PORT)?)))
 }

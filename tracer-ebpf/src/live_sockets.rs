@@ -75,22 +75,16 @@ static OLDER_COUNT: SharedWord = SharedWord::new(0);
 /// State of a tracked socket.
 ///
 /// Several programs may write flags such as `reset_sent` at the same time. Each flag is a byte of its own, so that
-/// plain stores do not overwrite each other.
+/// plain stores do not overwrite each other. The fields that each packet needs come first, so they share cache lines.
 #[derive(Clone, Copy)]
 #[repr(C)]
 pub struct TrackedSocket {
     /// 0 if the slot is free.
     pub cookie: u64,
-    pub info: SocketInfo,
-    /// Time at which the socket entered SYN_SENT; 0 for accepted and adopted sockets.
-    pub since: u64,
     /// Time at which the socket became ESTABLISHED. If the probes were already tracking the socket but missed this
     /// state change, the field has the time at which a later hook noticed it. 0 if the socket is not open yet, or if
     /// the probes began to track it only after it was open.
     pub opened: u64,
-    /// Sequence number of the next payload byte to report, for each direction. The index is `SENT` or `RECEIVED`
-    /// (`tracer_common::direction`).
-    pub next_sequence: [u32; 2],
     /// Progress in reading the first payload, for each direction. 0 if nothing was read yet. The constants
     /// `PAYLOAD_DONE` and `HTTP2_PREFACE_READ` below describe the other values.
     pub payload_state: [u8; 2],
@@ -104,10 +98,16 @@ pub struct TrackedSocket {
     pub from_listener: u8,
     /// 1 while the socket has no events (`budget`).
     pub is_quiet: u8,
-    /// Address of the `struct sock`.
-    pub address: u64,
     pub dialogue: Dialogue,
     pub reader: PayloadReader,
+    pub info: SocketInfo,
+    /// Time at which the socket entered SYN_SENT; 0 for accepted and adopted sockets.
+    pub since: u64,
+    /// Sequence number of the next payload byte to report, for each direction. The index is `SENT` or `RECEIVED`
+    /// (`tracer_common::direction`).
+    pub next_sequence: [u32; 2],
+    /// Address of the `struct sock`.
+    pub address: u64,
     pub stall: Stall,
     /// The time of the close, if its event is still to come, or else of the last RST.
     pub closed_at: u64,

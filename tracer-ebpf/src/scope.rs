@@ -105,8 +105,10 @@ pub fn is_known_outside(sk: Sock) -> bool {
 
 #[inline(always)]
 fn find_verdict(sk: Sock, [one, other]: [[u64; 2]; 2]) -> Option<(*mut u64, u64)> {
-    let owner = mix(mix(*SCOPE_VERSION.get(0)?, sk.cgroup().map_or(0, Cgroup::id)), sk.netns_cookie());
-    let hash = mix(mix(mix(mix(owner, one[0]), one[1]), other[0]), other[1]);
+    // The processor computes the three parts at the same time.
+    let version = *SCOPE_VERSION.get(0)?;
+    let part = |turn, [first, second]: [u64; 2]| mix(mix(version.rotate_left(turn), first), second);
+    let hash = part(0, [sk.cgroup().map_or(0, Cgroup::id), sk.netns_cookie()]) ^ part(21, one) ^ part(42, other);
     Some((VERDICTS.get_ptr_mut((hash >> 32) as u32 & (VERDICT_SLOTS - 1))?, hash & !VERDICT_BITS))
 }
 

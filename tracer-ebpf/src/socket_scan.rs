@@ -93,6 +93,7 @@ fn report_open_socket(meta: *const IteratorMeta, sk: Sock) {
     if let Some(entry) = if existing_cookie == 0 { socket.insert_older(cookie) } else { socket.insert(cookie) } {
         entry.dialogue.client = body.client;
     } else {
+        ring::increment(counter::UNTRACKED);
         note_untracked(&raw mut socket.info, untracked::OPENED);
     }
 }

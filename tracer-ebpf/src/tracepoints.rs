@@ -123,9 +123,10 @@ impl StateChange {
 #[btf_tracepoint(function = "inet_sk_error_report")]
 pub fn inet_sk_error_report(ctx: BtfTracePointContext) -> i32 {
     if let Some(sk) = Sock::new(ctx.arg(0))
+        && let cookie @ 1.. = sk.existing_cookie()
         && let error @ 1.. = sk.error()
         && !is_idle()
-        && let Some(socket) = live_sockets::find_socket(sk)
+        && let Some(socket) = live_sockets::find(cookie)
         && socket.is_opening()
     {
         socket.connect_error = error as u16;

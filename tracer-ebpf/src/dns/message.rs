@@ -239,8 +239,7 @@ pub fn hide(value: u32) -> u32 {
 #[inline(always)]
 fn hash_name<const IS_WHOLE: bool>(ctx: &SkBuffContext, at: u32) -> Option<(u64, u64, u32)> {
     let add = |hash: u64, byte: u8| (hash ^ u64::from(byte | 0x20)).wrapping_mul(HASH_PRIME);
-    // An initializer would become a call of `memset`. In a program with any call, Linux 6.1 tracks all numbers exactly,
-    // and exceeds its limit.
+    // LLVM must not call `memset`. In a program with any call, Linux 6.1 tracks all numbers exactly, and exceeds its limit.
     let mut words = MaybeUninit::<[u64; PIECE / 8]>::uninit();
     for word in 0..PIECE / 8 {
         // SAFETY: a word of `words`.

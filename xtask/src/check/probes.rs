@@ -28,8 +28,10 @@ const SOURCES: [&str; 6] = [
 ];
 
 /// Version 3 of the BPF instruction set has compare-and-swap, which `tracer-ebpf/src/live_sockets.rs` needs for its
-/// array of sockets.
-const RUSTC_FLAGS: [&str; 3] = ["-Cdebuginfo=2", "-Clink-arg=--btf", "-Ctarget-cpu=v3"];
+/// array of sockets. Without `--disable-expand-memcpy-in-order`, the linker turns each copy or clearing of a few words into
+/// a call that handles single bytes.
+const RUSTC_FLAGS: [&str; 4] =
+    ["-Cdebuginfo=2", "-Clink-arg=--btf", "-Clink-arg=--disable-expand-memcpy-in-order", "-Ctarget-cpu=v3"];
 /// Removes DWARF, and keeps the sections `.BTF` and `.BTF.ext`, which the kernel needs.
 const STRIP_FLAG: &str = "--strip-debug";
 /// The values of aya's `bpf_target_arch`. The object file is built for the first, and the others must give the same code.
