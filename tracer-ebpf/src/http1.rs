@@ -37,7 +37,10 @@ pub fn follow_usual(payload: &mut Payload<'_>, is_in_order: bool) -> bool {
         } else if !is_in_order || !is_usual || waits::is_long(ticks_since(reader.asked_at, payload.now)) {
             return false;
         }
-        let read = |own: &mut Payload<'_>| http1_head::read_success(own.ctx.skb.skb, own.socket.cookie, offset, length);
+        let read = |own: &mut Payload<'_>| {
+            let waiting = open_requests(&own.socket.dialogue).into();
+            http1_head::read_success(own.ctx.skb.skb, own.socket.cookie, offset, length, waiting)
+        };
         let Some(head) = SuccessHead::unpack(read_once(payload, read)) else { return false };
         let emits_answers = payload.emits_answers();
         let TrackedSocket { dialogue, reader, .. } = &mut *payload.socket;

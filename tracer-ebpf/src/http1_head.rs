@@ -86,10 +86,10 @@ pub fn is_transfer_encoding([first, second]: [u64; 2]) -> bool {
 }
 
 /// Reads the head of a response that has a body and is no error, at the start of a payload. Returns the packed
-/// `SuccessHead`, or 0 for any other payload.
+/// `SuccessHead`, or 0 for any other payload. `waiting` is the number of requests without a response.
 #[unsafe(no_mangle)]
 #[inline(never)]
-pub extern "C" fn read_success(packet: *mut __sk_buff, cookie: u64, offset: u32, length: u32) -> u64 {
+pub extern "C" fn read_success(packet: *mut __sk_buff, cookie: u64, offset: u32, length: u32, waiting: u32) -> u64 {
     let Some(copy) = HEADS.get_ptr_mut(0) else { return 0 };
     // SAFETY: `copy` is an entry of a map. Each access is volatile, and the cookie shows at the end whether another run
     // has written to it.
@@ -102,7 +102,9 @@ pub extern "C" fn read_success(packet: *mut __sk_buff, cookie: u64, offset: u32,
         if !matches!(parse_status(read_at(copy, 0)), 200..=203 | 205..=303 | 305..=399) {
             return 0;
         }
-        if let Some(head) = read_like_last(copy, span.length)
+        // Two responses in one segment can look like one with a long head.
+        if waiting == 1
+            && let Some(head) = read_like_last(copy, span.length)
             && (&raw const (*copy).cookie).read_volatile() == cookie
         {
             return head.pack();

@@ -105,10 +105,12 @@ pub fn is_known_outside(sk: Sock) -> bool {
 
 #[inline(always)]
 fn find_verdict(sk: Sock, [one, other]: [[u64; 2]; 2]) -> Option<(*mut u64, u64)> {
-    // The processor computes the three parts at the same time.
+    // The processor computes the three parts at the same time. Nearby addresses differ in the same few bits of their
+    // parts, which a plain XOR would cancel.
     let version = *SCOPE_VERSION.get(0)?;
     let part = |turn, [first, second]: [u64; 2]| mix(mix(version.rotate_left(turn), first), second);
-    let hash = part(0, [sk.cgroup().map_or(0, Cgroup::id), sk.netns_cookie()]) ^ part(21, one) ^ part(42, other);
+    let owner = part(0, [sk.cgroup().map_or(0, Cgroup::id), sk.netns_cookie()]);
+    let hash = mix(mix(owner, part(21, one)), part(42, other));
     Some((VERDICTS.get_ptr_mut((hash >> 32) as u32 & (VERDICT_SLOTS - 1))?, hash & !VERDICT_BITS))
 }
 

@@ -182,6 +182,22 @@ async fn reads_split_and_pipelined_responses() {
 }
 
 #[tokio::test]
+async fn reads_both_responses_of_a_segment_after_a_head_like_the_first() {
+    const FAILED: &[u8] = b"HTTP/1.1 500 Failed\r\ncontent-length: 2\r\n\r\nno";
+    const WORKED: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
+    let (answers, close) = trace(|pair| {
+        // Each CPU remembers its last head.
+        for _ in 0..10 {
+            pair.ask(GET).answer(WORKED);
+        }
+        pair.ask(GET).ask(GET).answer(&[WORKED, FAILED].concat());
+    })
+    .await;
+    assert_eq!(statuses(&answers).iter().map(|(status, _)| *status).collect::<Vec<_>>(), [500]);
+    assert_eq!(dialogue(&close).open_requests, 0);
+}
+
+#[tokio::test]
 async fn a_close_shows_the_request_that_came_too_late() {
     let (_, close) = trace_to_end(|mut pair| {
         pair.ask(GET).answer(OK);
