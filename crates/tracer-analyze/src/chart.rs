@@ -30,7 +30,7 @@ pub(crate) struct Chart<'o> {
     namespaces: HashSet<String>,
     /// The namespace and the name of each workload that a ScaledObject can scale up from no pods.
     woken: HashSet<(&'o str, &'o str)>,
-    /// Whether an object is in `default` only because it names no namespace.
+    /// Whether no workload names the namespace `default`, so that those in it may be installed elsewhere.
     implies_default: bool,
 }
 
@@ -95,7 +95,9 @@ impl<'o> Chart<'o> {
         let of_keda = objects.iter().filter(|object| object.kind() == "ScaledObject");
         let woken =
             of_keda.map(|object| (object.namespace(), text(&object.value["spec"]["scaleTargetRef"]["name"]))).collect();
-        let implies_default = objects.iter().any(|own| own.namespace() == "default" && !own.states_namespace());
+        let implies_default = !objects.iter().any(|own| {
+            own.namespace() == "default" && own.states_namespace() && find_template_pointer(&own.value).is_some()
+        });
         let mut chart = Self {
             objects,
             namespaces,

@@ -74,10 +74,8 @@ pub(super) fn is_denied(prediction: &CallPrediction) -> bool {
 impl CallPair<'_> {
     /// A new route inside the mesh takes the calls of its host. At a gateway, it has no clients yet.
     fn has_other_rewrite(&self) -> bool {
-        self.new.is_some_and(|new| match self.old {
-            Some(old) => old.rewrites != new.rewrites,
-            None => !new.rewrites.is_empty() && self.key.gateway.is_empty(),
-        })
+        let [old, new] = [self.old, self.new].map(|call| call.map_or(&[][..], |own| &own.rewrites));
+        old != new && (self.old.is_some() || self.key.gateway.is_empty())
     }
 }
 

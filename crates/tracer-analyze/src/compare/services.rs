@@ -98,8 +98,9 @@ impl<'j> ServiceJudge<'j> {
                     old.alias_of.is_some() && new.alias_of.is_some()
                         || same.any(|own| had_none || !after.endpoints(new, own, NOW).is_empty())
                 });
-                let is_judged = port.transport == Transport::Tcp && !list_servers(before, old, port).is_empty();
-                !is_kept && !is_judged && !is_metrics_port(&port.name)
+                // Clients push their metrics to a port of UDP.
+                let is_judged = is_metrics_port(&port.name) || !list_servers(before, old, port).is_empty();
+                !(is_kept || is_judged && port.transport == Transport::Tcp)
             };
             let lost = match old.ports.iter().find(is_lost) {
                 Some(port) => format!("{} port {} of Service", port.transport, port.number),

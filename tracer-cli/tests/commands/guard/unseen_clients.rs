@@ -89,7 +89,8 @@ fn a_port_without_a_simulated_call_must_stay() {
     let ports = "ports: [{name: tcp, port: 5432}]";
     let elsewhere = object("v1", "Service", "db", &format!("{{selector: {{app: db}}, {ports}}}"));
     let outside = object("v1", "Service", "db", &format!("{{{ports}}}")) + slice;
-    let udp = object("v1", "Service", "db", "{selector: {app: web}, ports: [{port: 5432, protocol: UDP}]}");
+    let udp =
+        object("v1", "Service", "db", "{selector: {app: web}, ports: [{name: statsd, port: 5432, protocol: UDP}]}");
     let lost = ["port 5432 of Service shop/db from its clients"];
     edit(&(shop() + &outside), slice, "").expect(1, &lost, &[]);
     for db in [elsewhere, outside, udp] {
@@ -141,12 +142,29 @@ fn a_client_must_keep_the_identity_that_a_policy_admits() {
 }
 
 #[test]
+fn other_rules_and_former_denials_count_for_a_new_identity() {
+    let cart = "from: [{source: {principals: [cluster.local/ns/shop/sa/cart]}}]";
+    for (other, status) in [("requestPrincipals: ['*']", 1), ("ipBlocks: [192.0.2.0/24]", 1), ("namespaces: [shop]", 0)]
+    {
+        let old = shop() + &guard_web("ALLOW", &format!("{cart}}}, {{from: [{{source: {{{other}}}}}]"));
+        edit(&old, "serviceAccountName: cart", "serviceAccountName: till").expect(status, &[], &[]);
+    }
+    let denied = (shop() + &guard_web("DENY", cart)).replace("Name: cart", "Name: old").replace("sa/cart", "sa/old");
+    let renamed = denied.replace("Name: old", "Name: new").replace("sa/old", "sa/new");
+    edit(&denied, &denied, &renamed).expect(0, &[], &[]);
+    let inject = ", sidecar.istio.io/inject: 'false'";
+    let outside = denied.replace("{labels: {app: cart", &format!("{{labels: {{app: cart{inject}"));
+    edit(&outside, inject, "").expect(1, &["admitted from shop/cart"], &[]);
+}
+
+#[test]
 fn a_server_must_keep_the_label_that_an_egress_policy_names() {
     let rules = "[{ports: [{port: 53, protocol: UDP}, {port: 53}, {port: 15012}]}, {to: [{podSelector: {matchLabels: {tier: a}}}]}]";
     let spec = format!("{{podSelector: {{matchLabels: {{app: cart}}}}, policyTypes: [Egress], egress: {rules}}}");
     let old = shop().replace("{labels: {app: web}", "{labels: {app: web, tier: a, team: x}")
         + &object("networking.k8s.io/v1", "NetworkPolicy", "out", &spec);
     edit(&old, "web, tier: a", "web, tier: b").expect(1, &["NetworkPolicy shop/out"], &[]);
+    edit(&old.replace("egress: [", "egress: [{}, "), "web, tier: a", "web, tier: b").expect(0, &[], &[]);
     edit(&old, "team: x", "team: z").expect(0, &[], &[]);
 }
 
@@ -171,5 +189,7 @@ fn a_rewrite_can_leave_the_admitted_paths() {
             &format!("from: [{{source: {{namespaces: [other]}}}}], to: [{{operation: {{{operation}}}}}]"),
         );
         edit(&(shop() + &routes + &policy), "/api}}], ", "/api}}], rewrite: {uri: /v2}, ").expect(status, &[], &[]);
+        let rewriting = routes.replace("/api}}], ", "/api}}], rewrite: {uri: /v2}, ");
+        edit(&(shop() + &rewriting + &policy), &rewriting, "").expect(status, &[], &[]);
     }
 }

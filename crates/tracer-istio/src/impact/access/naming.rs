@@ -4,7 +4,7 @@ use super::{Narrowing, ScopePair, conclude};
 use crate::mesh::authorization::{matches_glob, matches_pattern};
 use crate::mesh::facts::{
     Attribute, AttributeMatch, AuthorizationAction, AuthorizationPolicy, AuthorizationRule, Enrolment, Kind,
-    LabelOwner, NetworkPeer, NetworkPolicy, PeerCondition, PolicyDirection, RuleAction,
+    LabelOwner, LabelSelector, NetworkPeer, NetworkPolicy, NetworkRule, PeerCondition, PolicyDirection, RuleAction,
 };
 use crate::mesh::index::Index;
 use crate::mesh::network_policy::may_name_client;
@@ -15,26 +15,39 @@ use rustc_hash::{FxHashMap as HashMap, FxHashSet as HashSet};
 /// A namespace and a service account. An empty part stands for all.
 type AccountName<'i> = (&'i str, &'i str);
 
+/// A rule whose conditions on identity a client meets, with the other conditions of that source.
+type RuleAccess<'p> = (&'p AuthorizationRule, Vec<&'p AttributeMatch>);
+
 /// The policies that name their peers by identity or by labels.
 pub(super) struct NamingPolicies<'i> {
     by_account: HashMap<AccountName<'i>, Vec<&'i AuthorizationPolicy>>,
     /// By each key of a label in the selectors of their peers. The empty key stands for the service account.
     by_label: HashMap<(PolicyDirection, &'i str), Vec<&'i NetworkPolicy>>,
+    /// For each namespace, the selectors of the NetworkPolicies that admit everything.
+    opening: HashMap<(PolicyDirection, &'i str), Vec<&'i LabelSelector>>,
 }
 
 impl<'i> NamingPolicies<'i> {
     pub(super) fn new(index: &'i Index) -> Self {
-        let mut names = Self { by_account: HashMap::default(), by_label: HashMap::default() };
+        let mut names =
+            Self { by_account: HashMap::default(), by_label: HashMap::default(), opening: HashMap::default() };
         let namespaces: HashSet<_> =
             index.keys(Kind::AuthorizationPolicy).into_iter().map(|key| key.namespace).collect();
         for policy in namespaces.iter().flat_map(|name| index.authorization_policies(name)).filter(|own| !own.dry_run) {
             let conditions = policy.rules.iter().flat_map(list_conditions);
             let accounts: HashSet<_> = conditions.flat_map(|own| list_accounts(policy, own)).collect();
-            accounts.into_iter().for_each(|account| names.by_account.entry(account).or_default().push(policy));
+            for account in accounts {
+                names.by_account.entry(account).or_default().push(policy);
+            }
         }
         for direction in PolicyDirection::ALL {
             for policy in index.all_network_policies().filter(|own| index.applies_to(own, direction)) {
-                for peer in policy.rules(direction).unwrap_or_default().iter().flat_map(|rule| &rule.peers) {
+                let rules = policy.rules(direction).unwrap_or_default();
+                let is_open = |rule: &NetworkRule| rule.peers.is_empty() && rule.ports.is_empty();
+                if policy.terms.kind == Kind::NetworkPolicy && !policy.is_partial && rules.iter().any(is_open) {
+                    names.opening.entry((direction, &policy.key.namespace)).or_default().push(&policy.pods);
+                }
+                for peer in rules.iter().flat_map(|rule| &rule.peers) {
                     visit_labels(peer, &mut |key| names.by_label.entry((direction, key)).or_default().push(policy));
                 }
             }
@@ -47,22 +60,32 @@ impl<'i> NamingPolicies<'i> {
         let accounts = scopes.map(|ProxyScope { proxy, .. }| {
             (*proxy.enrolment != Enrolment::None).then_some((&*proxy.key.namespace, &*proxy.template.service_account))
         });
-        let (old, new) = (accounts[0]?, accounts[1]);
-        (Some(old) != new).then_some(())?;
-        let names = [old, new.unwrap_or(old), (old.0, ""), ("", "")];
+        let [old, new] = accounts;
+        let any = old.or(new).filter(|_| old != new)?;
+        let names = [any, new.unwrap_or(any), (any.0, ""), ("", "")];
         let candidates = names.iter().filter_map(|name| self.by_account.get(name)).flatten();
         let is_lost = |policy: &&&AuthorizationPolicy| {
-            let matches = |rule, account| may_match(policy, rule, &scopes[0].mesh.trust_domain, account);
-            let is_replaced = |lost: &AuthorizationRule| {
-                policy.rules.iter().any(|own| matches(own, new) && (own.to.is_empty() || own.to == lost.to))
-            };
-            policy.rules.iter().any(|rule| match (&policy.action, matches(rule, Some(old)), matches(rule, new)) {
-                (AuthorizationAction::Allow, true, false) => !is_replaced(rule),
-                (AuthorizationAction::Deny, false, true) => true,
+            let domain = &scopes[0].mesh.trust_domain;
+            let [was, is] = accounts.map(|account| list_accesses(policy, domain, account));
+            match policy.action {
+                AuthorizationAction::Allow => was.iter().any(|access| !is_covered(access, &is)),
+                AuthorizationAction::Deny => {
+                    let mut former = scopes[0].index.authorization_policies(&policy.key.namespace).iter();
+                    let former = former.find(|own| own.key == policy.key && own.action == policy.action);
+                    let denied = [was, former.map(|own| list_accesses(own, domain, old)).unwrap_or_default()].concat();
+                    is.iter().any(|access| !is_covered(access, &denied))
+                }
                 _ => false,
-            })
+            }
         };
         conclude(false, candidates.filter(is_lost).map(|own| (Kind::AuthorizationPolicy, own.key.clone())).collect())
+    }
+
+    /// Returns whether a NetworkPolicy admits every connection of the pods that this one selects.
+    fn is_opened(&self, policy: &NetworkPolicy, direction: PolicyDirection) -> bool {
+        let mut opening = self.opening.get(&(direction, policy.key.namespace.as_str())).into_iter().flatten();
+        policy.terms.kind == Kind::NetworkPolicy
+            && opening.any(|own| **own == policy.pods || **own == LabelSelector::default())
     }
 
     /// Returns the network policies whose rules of this direction admit the former labels of a peer, and not the new ones.
@@ -83,7 +106,8 @@ impl<'i> NamingPolicies<'i> {
                     rules.flat_map(|own| &own.peers).any(|peer| may_name_client(scope.index, policy, peer, scope.proxy))
                 })
             };
-            is_named_by(false) == [true, false] || is_named_by(true) == [false, true]
+            is_named_by(false) == [true, false] && !self.is_opened(policy, direction)
+                || is_named_by(true) == [false, true]
         };
         let candidates = changed.filter_map(|(key, _)| self.by_label.get(&(direction, key.as_str()))).flatten();
         conclude(false, candidates.filter(is_lost).map(|own| (own.terms.kind, own.key.clone())).collect())
@@ -113,14 +137,19 @@ fn list_accounts<'i>(
     })
 }
 
-/// Returns whether a client with this identity, or without any, meets the conditions of a rule that are about identity.
-/// Trust domains can have aliases, so they are not compared.
-fn may_match(
-    policy: &AuthorizationPolicy,
-    rule: &AuthorizationRule,
+fn is_covered((rule, conditions): &RuleAccess<'_>, others: &[RuleAccess<'_>]) -> bool {
+    others.iter().any(|(wide, open)| {
+        (wide.to.is_empty() || wide.to == rule.to) && open.iter().all(|own| conditions.contains(own))
+    })
+}
+
+/// Returns the ways in which a client with this identity, or without any, can match a policy. Trust domains can have
+/// aliases, so they are not compared.
+fn list_accesses<'p>(
+    policy: &'p AuthorizationPolicy,
     domain: &str,
     client: Option<AccountName<'_>>,
-) -> bool {
+) -> Vec<RuleAccess<'p>> {
     let is_named = |attribute: &Attribute, value: &str, (namespace, account): AccountName<'_>| match attribute {
         Attribute::SourcePrincipal => {
             let domain =
@@ -137,10 +166,17 @@ fn may_match(
         let has = |values: &[Name]| {
             client.is_some_and(|client| values.iter().any(|value| is_named(&own.attribute, value, client)))
         };
-        list_accounts(policy, own).next().is_none()
-            || (own.values.is_empty() || has(&own.values)) && !has(&own.not_values)
+        (own.values.is_empty() || has(&own.values)) && !has(&own.not_values)
     };
-    rule.when.iter().all(is_met) && (rule.from.is_empty() || rule.from.iter().any(|all| all.iter().all(is_met)))
+    let list_ways = |rule: &'p AuthorizationRule| {
+        let sources = rule.from.iter().map(Vec::as_slice).chain(rule.from.is_empty().then_some(&[][..]));
+        sources.filter_map(move |source| {
+            let (of_identity, others): (Vec<_>, Vec<_>) =
+                source.iter().chain(&rule.when).partition(|own| list_accounts(policy, own).next().is_some());
+            of_identity.into_iter().all(is_met).then_some((rule, others))
+        })
+    };
+    policy.rules.iter().flat_map(list_ways).collect()
 }
 
 /// Visits the key of each label by which a peer is selected.
