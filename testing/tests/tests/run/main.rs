@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "in a test an unwrap is an assertion with a line number")]
 
 mod capabilities;
+mod counts;
 mod degraded;
 #[path = "../../../../tracer-daemon/tests/sink/http_server.rs"]
 mod http_server;
