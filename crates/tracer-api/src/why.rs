@@ -203,6 +203,8 @@ pub struct Problem {
 pub struct FailureTrack {
     /// A workload as `namespace/name`, or else the name in `Problem::from`.
     pub client: String,
+    /// The addresses of the client in the records. A record for many clients has only one of them.
+    pub addresses: BTreeSet<std::net::IpAddr>,
     pub is_from_gateway: bool,
     /// The workloads and Services that can have served the calls, as `namespace/name`.
     pub servers: BTreeSet<String>,

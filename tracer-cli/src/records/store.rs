@@ -30,6 +30,8 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 const REPORT_DELAY: SignedDuration = SignedDuration::from_secs(10);
 /// How long after a time range the end of an export's outage is searched. Its notice has the time of that end.
 const LONGEST_OUTAGE: SignedDuration = SignedDuration::from_hours(30 * 24);
+/// How long after a time range the records are searched that may have begun in it.
+const LONGEST_REPEAT: SignedDuration = SignedDuration::from_mins(5);
 /// The maximum length of a line, in bytes. VictoriaLogs stores only shorter lines.
 const MAX_LINE: usize = 4 << 20;
 const LONGEST_ERROR: usize = 64 << 10;
@@ -82,9 +84,12 @@ impl RecordStore {
         let loss = phrase(&r#""lost":{"events":"#.to_owned());
         let (later, outage) = (until.checked_add(LONGEST_OUTAGE).unwrap_or(*until), phrase(&"unexported".to_owned()));
         let outages = format!("_time:[{until:.9}, {later:.9}] {outage} {loss}");
-        format!(
-            "(_time:[{since:.9}, {until:.9}] (({groups}) or {loss})) or ({outages}) | sort by (_time) | fields _msg"
-        )
+        // A record for many failures has the time of the last one.
+        let (later, many) =
+            (until.checked_add(LONGEST_REPEAT).unwrap_or(*until), phrase(&r#""repeated":{"#.to_owned()));
+        let repeated = format!("_time:[{until:.9}, {later:.9}] {many} {groups}");
+        let asked = format!("_time:[{since:.9}, {until:.9}] (({groups}) or {loss})");
+        format!("({asked}) or ({outages}) or ({repeated}) | sort by (_time) | fields _msg")
     }
 }
 
@@ -252,7 +257,7 @@ mod tests {
         let texts = SearchTexts(vec![vec![r#"web""#.to_owned(), r#"web-v2""#.to_owned()]]);
         assert_eq!(
             store.query(&texts),
-            r#"(_time:[2026-11-23T02:30:00.000000000Z, 2026-11-23T03:00:00.000000000Z] (((_msg:"\"reporter\":") (_msg:"web\"" or _msg:"web-v2\"")) or _msg:"\"lost\":{\"events\":")) or (_time:[2026-11-23T03:00:00.000000000Z, 2026-12-23T03:00:00.000000000Z] _msg:"unexported" _msg:"\"lost\":{\"events\":") | sort by (_time) | fields _msg"#
+            r#"(_time:[2026-11-23T02:30:00.000000000Z, 2026-11-23T03:00:00.000000000Z] (((_msg:"\"reporter\":") (_msg:"web\"" or _msg:"web-v2\"")) or _msg:"\"lost\":{\"events\":")) or (_time:[2026-11-23T03:00:00.000000000Z, 2026-12-23T03:00:00.000000000Z] _msg:"unexported" _msg:"\"lost\":{\"events\":") or (_time:[2026-11-23T03:00:00.000000000Z, 2026-11-23T03:05:00.000000000Z] _msg:"\"repeated\":{" (_msg:"\"reporter\":") (_msg:"web\"" or _msg:"web-v2\"")) | sort by (_time) | fields _msg"#
         );
     }
 

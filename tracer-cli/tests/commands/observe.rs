@@ -125,7 +125,7 @@ fn a_repeated_problem_or_gap_counts_from_its_first_time() {
         let file = journal(&[record(1, "unmeshed", "app", 80).replace("plaintext-to-strict", "no-sidecars"), line]);
         for (until, is_shown) in [("2026-11-23T10:00:15Z", true), ("2026-11-23T10:00:05Z", false)] {
             let output = observe(file.path(), &["--until", until, "--fail-on", "rejected"]);
-            let all = stdout(&output).to_owned() + &String::from_utf8_lossy(&output.stderr);
+            let all = stdout(&output) + &String::from_utf8_lossy(&output.stderr);
             assert_eq!(all.contains(text), is_shown, "{until}: {all}");
         }
     }

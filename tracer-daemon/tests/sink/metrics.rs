@@ -563,6 +563,7 @@ fn a_jobs_check_of_a_port_ends_only_its_failed_connects() {
     use tracer_engine::record::{DataplaneMode, Traffic};
     for (reason, mesh, has_ended) in [
         (Reason::Refused, DataplaneMode::None, true),
+        (Reason::Abandoned, DataplaneMode::None, true),
         (Reason::Refused, DataplaneMode::Sidecar, false),
         (Reason::PlaintextToStrict, DataplaneMode::None, false),
     ] {

@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn keeps_the_names_of_many_sites() {
         let names = (0..300).flat_map(|site| element(DNS_NAME, format!("s{site}.example").as_bytes()));
-        let value = element(4, &element(0x30, &Vec::from_iter(names)));
+        let value = element(4, &element(0x30, &names.collect::<Vec<_>>()));
         let extensions = element(0x30, &element(0x30, &[element(6, SUBJECT_ALT_NAME), value].concat()));
         assert_eq!(find_names(&extensions).unwrap().last().unwrap(), "s299.example");
     }

@@ -23,6 +23,7 @@ pub(super) fn find_tracks(
         let related: BTreeSet<usize> = related.flatten().collect();
         let mut track = FailureTrack {
             client: client.to_owned(),
+            addresses: reports.iter().map(|own| series[own.series].client_ip).collect(),
             count: count(series, &reports),
             watched_since,
             ..FailureTrack::default()

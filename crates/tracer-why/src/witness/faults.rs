@@ -152,7 +152,10 @@ fn find_own_faults(inquiry: Inquiry<'_>, proxy: &AskedProxy, state: &ProxyState,
             None => continue,
         };
         // A gateway also has the certificates of other sites, and the authorities of their clients.
-        let secret = certificate.secret.strip_suffix("-cacert").filter(|_| certificate.role == CertificateRole::Root);
+        let secret = certificate
+            .secret
+            .strip_suffix("-cacert")
+            .filter(|_| certificate.role == CertificateRole::Root && inquiry.tls_gateways.contains(&proxy.workload));
         let mut all = state.certificates.iter().flatten();
         let of_site = secret.and_then(|secret| all.find(|own| own.secret == secret)).unwrap_or(certificate);
         let has_host = |host: &str| {

@@ -172,6 +172,7 @@ fn to_problem(inquiry: Inquiry<'_>, failure: &LoggedFailure) -> Option<Problem> 
         (text.explanation, text.remedy)
     };
     let track = FailureTrack {
+        addresses: std::collections::BTreeSet::new(),
         client: failure.gateway.clone(),
         is_from_gateway: true,
         has_workload: true,

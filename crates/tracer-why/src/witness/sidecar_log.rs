@@ -7,7 +7,7 @@ use super::log_entry::{LoggedVerdict, describe_details, judge_entry};
 use crate::records::TimeRange;
 use crate::reports::state::{MIN_SILENCE, has_ceased};
 use jiff::{SignedDuration, Timestamp};
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::net::IpAddr;
 use tracer_api::{Problem, ProblemState, PublicCode, Witness};
 use tracer_engine::record::VerdictScope;
@@ -134,8 +134,9 @@ pub(super) fn explain_problems(range: TimeRange, hearing: &Hearing, problems: &m
             let is_client = problem.tracks.iter().any(|track| track.client == proxy.workload);
             let clients = problem.tracks.iter().filter_map(|track| hearing.pods.get(&track.client)).flatten();
             // Behind a gateway, a sidecar logs the address of the gateway's client.
-            let is_forwarded = clients.clone().any(|pod| pod.role == ProxyRole::Gateway);
-            let clients: Vec<_> = clients.filter_map(|pod| pod.ip).collect();
+            let is_forwarded = problem.gateway.is_some() || problem.tracks.iter().any(|track| track.is_from_gateway);
+            let recorded = problem.tracks.iter().flat_map(|track| track.addresses.iter().copied());
+            let clients: HashSet<_> = clients.filter_map(|pod| pod.ip).chain(recorded).collect();
             let needs_client = problem.reason.is_none() && !is_forwarded && !clients.is_empty();
             // A ztunnel logs the calls of all pods of its node.
             let is_of_pod = |ip: Option<IpAddr>| proxy.pod.role == ProxyRole::Sidecar || ip == proxy.pod.ip;

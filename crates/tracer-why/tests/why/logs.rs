@@ -663,7 +663,6 @@ fn the_line_of_another_client_explains_no_problem() {
         };
         let mut world = World::default();
         world.add_proxy("db", "db-0");
-        world.add_proxy("front", "front-0");
         world.calls(("front", "db"), (600..NOW, 10), &open).log("db", (600..NOW, 1), &denial);
         assert_eq!(list(&world.ask("shop/front").troubles), [expected]);
     }

@@ -226,9 +226,10 @@ fn a_gateway_is_asked_only_for_the_routes_that_are_compared() {
 
 #[test]
 fn the_authority_of_another_sites_clients_is_no_fault() {
-    for (site, faults) in [(SITE, 1), ("blog.example", 0)] {
+    // A sidecar has such a pair of secrets for the TLS that it originates.
+    for (proxy, site, faults) in [("gateway", SITE, 1), ("gateway", "blog.example", 0), ("front", "blog.example", 1)] {
         let mut world = healthy_site();
-        let own = state(&mut world, "gateway");
+        let own = state(&mut world, proxy);
         load_certificate(own, site, 99_999);
         let (role, secret) = (CertificateRole::Root, "kubernetes://public-cacert".into());
         let authority = LoadedCertificate { role, secret, names: Vec::new(), valid_from: None, expires: at(800) };

@@ -109,8 +109,15 @@ impl JobMetrics {
 
     /// Returns whether this is a check of a port, as by `nc -z`, whose earlier tries have only failed to connect.
     fn is_awaited_port(&self, record: &FlowRecord) -> bool {
-        const NO_CONNECTION: [Reason; 4] =
-            [Reason::Refused, Reason::TimedOut, Reason::Unreachable, Reason::AppNotListening];
+        const NO_CONNECTION: [Reason; 7] = [
+            Reason::Refused,
+            Reason::TimedOut,
+            Reason::Abandoned,
+            Reason::Dropped,
+            Reason::Unreachable,
+            Reason::AppNotListening,
+            Reason::StalePodIp,
+        ];
         record.verdict.reason == Some(Reason::NoPayload) && {
             let peers = PeerLabels::of(record).prefer_service();
             let mut failures = self.failures.known.keys().filter(|labels| labels.peers == peers).peekable();
