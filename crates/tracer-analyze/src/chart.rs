@@ -30,7 +30,7 @@ pub(crate) struct Chart<'o> {
     namespaces: HashSet<String>,
     /// The namespace and the name of each workload that a ScaledObject can scale up from no pods.
     woken: HashSet<(&'o str, &'o str)>,
-    /// Whether no workload names the namespace `default`, so that those in it may be installed elsewhere.
+    /// Whether a workload, or without one any object, is in `default` only because it names no namespace.
     implies_default: bool,
 }
 
@@ -95,9 +95,10 @@ impl<'o> Chart<'o> {
         let of_keda = objects.iter().filter(|object| object.kind() == "ScaledObject");
         let woken =
             of_keda.map(|object| (object.namespace(), text(&object.value["spec"]["scaleTargetRef"]["name"]))).collect();
-        let implies_default = !objects.iter().any(|own| {
-            own.namespace() == "default" && own.states_namespace() && find_template_pointer(&own.value).is_some()
-        });
+        let in_default = || objects.iter().filter(|own| own.namespace() == "default");
+        let is_workload = |own: &&SourceObject| find_template_pointer(&own.value).is_some();
+        let has_workload = in_default().any(|own| is_workload(&own));
+        let implies_default = in_default().any(|own| !own.states_namespace() && (is_workload(&own) || !has_workload));
         let mut chart = Self {
             objects,
             namespaces,

@@ -133,9 +133,14 @@ pub(super) fn explain_problems(range: TimeRange, hearing: &Hearing, problems: &m
                 });
             let is_client = problem.tracks.iter().any(|track| track.client == proxy.workload);
             let clients = problem.tracks.iter().filter_map(|track| hearing.pods.get(&track.client)).flatten();
-            // Behind a gateway, a sidecar logs the address of the gateway's client.
+            // Behind a gateway, a sidecar logs the address of the gateway's client. A client without a proxy may be one.
+            let may_forward = clients.clone().next().is_none();
             let is_forwarded = problem.gateway.is_some() || problem.tracks.iter().any(|track| track.is_from_gateway);
-            let recorded = problem.tracks.iter().flat_map(|track| track.addresses.iter().copied());
+            let recorded = problem
+                .tracks
+                .iter()
+                .flat_map(|track| track.addresses.iter().copied())
+                .filter(|ip| !ip.is_unspecified());
             let clients: HashSet<_> = clients.filter_map(|pod| pod.ip).chain(recorded).collect();
             let needs_client = problem.reason.is_none() && !is_forwarded && !clients.is_empty();
             // A ztunnel logs the calls of all pods of its node.
@@ -148,7 +153,9 @@ pub(super) fn explain_problems(range: TimeRange, hearing: &Hearing, problems: &m
                 } else {
                     is_server
                         && is_of_pod(entry.upstream.map(|own| own.ip()))
-                        && entry.downstream_ip.is_none_or(|ip| !needs_client || clients.contains(&ip))
+                        && entry
+                            .downstream_ip
+                            .is_none_or(|ip| !needs_client || may_forward && entry.is_http || clients.contains(&ip))
                 };
                 is_on_side
                     && problem.first.duration_since(entry.time) <= VERDICT_DELAY

@@ -655,8 +655,12 @@ fn a_refusal_in_a_log_without_details_leaves_the_gap() {
 #[test]
 fn the_line_of_another_client_explains_no_problem() {
     let open = json!({ "class": "rejected", "reason": null, "scope": "connection" });
-    for (client, expected) in [("front", "30 authorization-denied"), ("another", "30 ?")] {
+    let denied = "30 authorization-denied";
+    // A client without a proxy may forward the requests of others.
+    for (client, is_http, expected) in [("front", false, denied), ("another", false, "30 ?"), ("another", true, denied)]
+    {
         let denial = AccessEntry {
+            is_http,
             termination_details: Some("rbac_access_denied_matched_policy[none]".into()),
             downstream_ip: Some(address(client)),
             ..AccessEntry::default()

@@ -85,7 +85,10 @@ fn a_patch_names_the_namespace_default_only_if_the_manifests_do() {
     let policy = object("networking.k8s.io/v1", "NetworkPolicy", "deny", "{podSelector: {matchLabels: {app: web}}}");
     let denied = (chart("http://web:80") + &policy).replace("namespace: shop", "namespace: default");
     let unrelated = "---\n{apiVersion: v1, kind: ConfigMap, metadata: {name: other}}\n";
-    analyze(&(denied + unrelated), "").assert(1, &["kind: NetworkPolicy", "namespace: default"]);
+    analyze(&(denied.clone() + unrelated), "").assert(1, &["kind: NetworkPolicy", "namespace: default"]);
+    let hook = workload("Deployment", "hook", "hook").replace("namespace: shop", "namespace: default");
+    let mixed = analyze(&(denied.replace(", namespace: default", "") + &hook), "");
+    assert!(mixed.out.contains("kind: NetworkPolicy") && !mixed.out.contains("namespace: default"), "{}", mixed.out);
     let implied = analyze(&manifests.replace(", namespace: shop", ""), "");
     implied.assert(1, &["kind: PodMonitor"]);
     assert!(!implied.out.contains("namespace: default"), "{}", implied.out);

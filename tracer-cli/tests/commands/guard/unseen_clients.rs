@@ -152,6 +152,11 @@ fn other_rules_and_former_denials_count_for_a_new_identity() {
     let denied = (shop() + &guard_web("DENY", cart)).replace("Name: cart", "Name: old").replace("sa/cart", "sa/old");
     let renamed = denied.replace("Name: old", "Name: new").replace("sa/old", "sa/new");
     edit(&denied, &denied, &renamed).expect(0, &[], &[]);
+    edit(&denied, &denied, &renamed.replace("selector: {matchLabels: {app: web}}, action", "action")).expect(
+        1,
+        &[],
+        &[],
+    );
     let inject = ", sidecar.istio.io/inject: 'false'";
     let outside = denied.replace("{labels: {app: cart", &format!("{{labels: {{app: cart{inject}"));
     edit(&outside, inject, "").expect(1, &["admitted from shop/cart"], &[]);

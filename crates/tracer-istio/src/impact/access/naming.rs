@@ -71,7 +71,10 @@ impl<'i> NamingPolicies<'i> {
                 AuthorizationAction::Allow => was.iter().any(|access| !is_covered(access, &is)),
                 AuthorizationAction::Deny => {
                     let mut former = scopes[0].index.authorization_policies(&policy.key.namespace).iter();
-                    let former = former.find(|own| own.key == policy.key && own.action == policy.action);
+                    let former = former.find(|own| {
+                        (&own.key, &own.action, &own.selector, &own.targets, own.dry_run)
+                            == (&policy.key, &policy.action, &policy.selector, &policy.targets, false)
+                    });
                     let denied = [was, former.map(|own| list_accesses(own, domain, old)).unwrap_or_default()].concat();
                     is.iter().any(|access| !is_covered(access, &denied))
                 }
