@@ -70,10 +70,10 @@ impl SocketMapEntry {
     const LOOKUP: i32 = 1;
     const UPDATE: i32 = 2;
     /// Offset of `opened` in the `TrackedSocket` of `tracer-ebpf`.
-    const OPENED: usize = 80;
+    const OPENED: usize = 8;
     /// Offsets of `reset_received` and `address` in the same structure.
-    const RESET_RECEIVED: usize = 98;
-    const ADDRESS: usize = 104;
+    const RESET_RECEIVED: usize = 18;
+    const ADDRESS: usize = 264;
 
     /// Opens the array `LIVE` of a test's probes. Tests run in parallel, and the array is recognized only by its number
     /// of slots. So each test must use a different number.
