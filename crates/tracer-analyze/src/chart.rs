@@ -30,8 +30,8 @@ pub(crate) struct Chart<'o> {
     namespaces: HashSet<String>,
     /// The namespace and the name of each workload that a ScaledObject can scale up from no pods.
     woken: HashSet<(&'o str, &'o str)>,
-    /// Whether a workload, or without one any object, is in `default` only because it names no namespace.
-    implies_default: bool,
+    /// The positions in `workloads` of those in the namespace `default`: by each of their labels, and all under `None`.
+    in_default: HashMap<Option<(Name, Name)>, Vec<usize>>,
 }
 
 pub(crate) struct ChartWorkload<'o> {
@@ -95,15 +95,11 @@ impl<'o> Chart<'o> {
         let of_keda = objects.iter().filter(|object| object.kind() == "ScaledObject");
         let woken =
             of_keda.map(|object| (object.namespace(), text(&object.value["spec"]["scaleTargetRef"]["name"]))).collect();
-        let in_default = || objects.iter().filter(|own| own.namespace() == "default");
-        let is_workload = |own: &&SourceObject| find_template_pointer(&own.value).is_some();
-        let has_workload = in_default().any(|own| is_workload(&own));
-        let implies_default = in_default().any(|own| !own.states_namespace() && (is_workload(&own) || !has_workload));
         let mut chart = Self {
             objects,
             namespaces,
             woken,
-            implies_default,
+            in_default: HashMap::new(),
             workloads: Vec::new(),
             by_name,
             by_workload: HashMap::new(),
@@ -125,6 +121,11 @@ impl<'o> Chart<'o> {
                 (_, replicas) => replicas > Some(1) || autoscaled.contains(&(object.namespace(), object.name())),
             };
             let name = format!("{} {}/{}", key.1.kind, key.0, key.1.name);
+            if object.namespace() == "default" {
+                for label in pods[0].labels.iter().cloned().map(Some).chain([None]) {
+                    chart.in_default.entry(label).or_default().push(chart.workloads.len());
+                }
+            }
             chart.by_workload.insert(key, chart.workloads.len());
             let referenced =
                 find_workload_ref(&object.value).and_then(|(kind, name)| chart.find(kind, object.namespace(), name));
@@ -149,11 +150,26 @@ impl<'o> Chart<'o> {
     /// manifests state it. Objects without a namespace are installed in the namespace of the release.
     pub(crate) fn omit_implied_namespace(&self, patch: &mut Value) {
         let written = self.find(text(&patch["kind"]), "default", text(&patch["metadata"]["name"]));
-        if written.map_or(self.implies_default, |at| !self.objects[at].states_namespace())
+        if written.map_or_else(|| self.is_for_release(&patch["spec"]), |at| !self.objects[at].states_namespace())
             && let Some(Value::Object(metadata)) = patch.get_mut("metadata")
         {
             metadata.retain(|field, value| field != "namespace" || *value != "default");
         }
+    }
+
+    /// Returns whether a new object in `default` selects workloads of the manifests, and none of them states that namespace.
+    fn is_for_release(&self, spec: &Value) -> bool {
+        let pointers = ["/podSelector/matchLabels", "/selector/matchLabels", "/selector"];
+        let selector = pointers.iter().find_map(|pointer| spec.pointer(pointer)?.as_object());
+        let wanted: Vec<(Name, Name)> =
+            selector.into_iter().flatten().map(|(key, value)| (key.as_str().into(), text(value).into())).collect();
+        let labels = wanted.iter().cloned().map(Some).chain([None]);
+        let lists = labels.map(|label| self.in_default.get(&label).map_or(&[][..], Vec::as_slice));
+        let candidates = lists.min_by_key(|list| list.len()).unwrap_or_default().iter().map(|at| &self.workloads[*at]);
+        let mut selected = candidates
+            .filter(|own| wanted.iter().all(|(key, value)| own.pods[0].labels.get(key) == Some(value)))
+            .peekable();
+        selected.peek().is_some() && selected.all(|own| !self.objects[own.object].states_namespace())
     }
 
     /// Returns the position of an object in `objects`. If it occurs twice, the last one counts.

@@ -85,8 +85,18 @@ fn a_patch_names_the_namespace_default_only_if_the_manifests_do() {
     let policy = object("networking.k8s.io/v1", "NetworkPolicy", "deny", "{podSelector: {matchLabels: {app: web}}}");
     let denied = (chart("http://web:80") + &policy).replace("namespace: shop", "namespace: default");
     let unrelated = "---\n{apiVersion: v1, kind: ConfigMap, metadata: {name: other}}\n";
-    analyze(&(denied.clone() + unrelated), "").assert(1, &["kind: NetworkPolicy", "namespace: default"]);
-    let hook = workload("Deployment", "hook", "hook").replace("namespace: shop", "namespace: default");
+    let hook = workload("Deployment", "hook", "hook");
+    for more in [unrelated, &hook.replace(", namespace: shop", "")] {
+        analyze(&(denied.clone() + more), "").assert(1, &["kind: NetworkPolicy", "namespace: default"]);
+    }
+    let of_cluster = [workload("Deployment", "web", "web"), service("web", "10.96.0.7"), policy].concat();
+    let of_cluster = of_cluster.replace("namespace: shop", "namespace: default");
+    let cart = chart("http://web.default.svc.cluster.local:80");
+    let cart = cart.replace(&workload("Deployment", "web", "web"), "").replace(&service("web", "10.96.0.7"), unrelated);
+    let files = [("chart.yaml", cart.as_bytes()), ("mesh.yaml", of_cluster.as_bytes())];
+    run_command(&files, "analyze -f chart.yaml --facts mesh.yaml")
+        .assert(1, &["kind: NetworkPolicy", "namespace: default"]);
+    let hook = hook.replace("namespace: shop", "namespace: default");
     let mixed = analyze(&(denied.replace(", namespace: default", "") + &hook), "");
     assert!(mixed.out.contains("kind: NetworkPolicy") && !mixed.out.contains("namespace: default"), "{}", mixed.out);
     let implied = analyze(&manifests.replace(", namespace: shop", ""), "");
