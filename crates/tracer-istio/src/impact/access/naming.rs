@@ -72,8 +72,10 @@ impl<'i> NamingPolicies<'i> {
                 AuthorizationAction::Deny => {
                     let mut former = scopes[0].index.authorization_policies(&policy.key.namespace).iter();
                     let former = former.find(|own| {
-                        (&own.key, &own.action, &own.selector, &own.targets, own.dry_run)
-                            == (&policy.key, &policy.action, &policy.selector, &policy.targets, false)
+                        let [wider, narrower] = [*own, **policy].map(|own| own.selector.clone().unwrap_or_default());
+                        (&own.key, &own.action, &own.targets, own.dry_run)
+                            == (&policy.key, &policy.action, &policy.targets, false)
+                            && wider.iter().all(|(key, value)| narrower.get(key) == Some(value))
                     });
                     let denied = [was, former.map(|own| list_accesses(own, domain, old)).unwrap_or_default()].concat();
                     is.iter().any(|access| !is_covered(access, &denied))
