@@ -24,6 +24,10 @@ pub(super) fn find_tracks(
         let mut track = FailureTrack {
             client: client.to_owned(),
             addresses: reports.iter().map(|own| series[own.series].client_ip).collect(),
+            may_forward: reports
+                .iter()
+                .map(|own| &series[own.series])
+                .any(|own| own.is_http && !own.has_sidecar_client),
             count: count(series, &reports),
             watched_since,
             ..FailureTrack::default()

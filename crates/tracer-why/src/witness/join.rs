@@ -175,6 +175,7 @@ fn to_problem(inquiry: Inquiry<'_>, failure: &LoggedFailure) -> Option<Problem> 
         addresses: std::collections::BTreeSet::new(),
         client: failure.gateway.clone(),
         is_from_gateway: true,
+        may_forward: true,
         has_workload: true,
         servers,
         count,

@@ -654,13 +654,18 @@ fn a_refusal_in_a_log_without_details_leaves_the_gap() {
 
 #[test]
 fn the_line_of_another_client_explains_no_problem() {
-    let open = json!({ "class": "rejected", "reason": null, "scope": "connection" });
     let denied = "30 authorization-denied";
-    // A client without a proxy may forward the requests of others.
-    for (client, is_http, expected) in [("front", false, denied), ("another", false, "30 ?"), ("another", true, denied)]
-    {
+    // Only a client of HTTP without a sidecar may forward the requests of others.
+    for (client, mesh, send, expected) in [
+        ("front", "sidecar", "tcp", denied),
+        ("another", "sidecar", "http", "30 ?"),
+        ("another", "none", "tcp", "30 ?"),
+        ("another", "none", "http", denied),
+    ] {
+        let front = json!({ "ip": address("front"), "port": 80, "namespace": "shop", "pod": "front-0", "workload": "front", "mesh": mesh });
+        let open = json!({ "class": "rejected", "reason": null, "scope": "connection", "client": front, "first_bytes": { "send": send } });
         let denial = AccessEntry {
-            is_http,
+            is_http: true,
             termination_details: Some("rbac_access_denied_matched_policy[none]".into()),
             downstream_ip: Some(address(client)),
             ..AccessEntry::default()
