@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use tracer_api::ManifestPlace;
-use tracer_istio::mesh::facts::{Kind, Pod, Workload};
+use tracer_istio::mesh::facts::{Fact, Kind, LabelSelector, Pod, Workload};
 use tracer_istio::mesh::index::Index;
 use tracer_istio::net::Name;
 use tracer_objects::derive::{WorkloadManifest, find_template_pointer, find_workload_ref};
@@ -32,6 +32,8 @@ pub(crate) struct Chart<'o> {
     woken: HashSet<(&'o str, &'o str)>,
     /// The positions in `workloads` of those in the namespace `default`: by each of their labels, and all under `None`.
     in_default: HashMap<Option<(Name, Name)>, Vec<usize>>,
+    /// Whether a workload, or without one any object, is in `default` only because it names no namespace.
+    implies_default: bool,
 }
 
 pub(crate) struct ChartWorkload<'o> {
@@ -95,7 +97,12 @@ impl<'o> Chart<'o> {
         let of_keda = objects.iter().filter(|object| object.kind() == "ScaledObject");
         let woken =
             of_keda.map(|object| (object.namespace(), text(&object.value["spec"]["scaleTargetRef"]["name"]))).collect();
+        let in_default = || objects.iter().filter(|own| own.namespace() == "default");
+        let is_workload = |own: &&SourceObject| find_template_pointer(&own.value).is_some();
+        let has_workload = in_default().any(|own| is_workload(&own));
+        let implies_default = in_default().any(|own| !own.states_namespace() && (is_workload(&own) || !has_workload));
         let mut chart = Self {
+            implies_default,
             objects,
             namespaces,
             woken,
@@ -148,27 +155,32 @@ impl<'o> Chart<'o> {
 
     /// Removes the namespace `default` from the patch of an object of the manifests, or of a new one, unless the
     /// manifests state it. Objects without a namespace are installed in the namespace of the release.
-    pub(crate) fn omit_implied_namespace(&self, patch: &mut Value) {
+    pub(crate) fn omit_implied_namespace(&self, patch: &mut Value, new: Option<&Fact>) {
         let written = self.find(text(&patch["kind"]), "default", text(&patch["metadata"]["name"]));
-        if written.map_or_else(|| self.is_for_release(&patch["spec"]), |at| !self.objects[at].states_namespace())
+        let is_for_release = || new.map_or(self.implies_default, |new| self.is_for_release(new));
+        if written.map_or_else(is_for_release, |at| !self.objects[at].states_namespace())
             && let Some(Value::Object(metadata)) = patch.get_mut("metadata")
         {
             metadata.retain(|field, value| field != "namespace" || *value != "default");
         }
     }
 
-    /// Returns whether a new object in `default` selects workloads of the manifests, and none of them states that namespace.
-    fn is_for_release(&self, spec: &Value) -> bool {
-        let pointers = ["/podSelector/matchLabels", "/selector/matchLabels", "/selector"];
-        let selector = pointers.iter().find_map(|pointer| spec.pointer(pointer)?.as_object());
-        let wanted: Vec<(Name, Name)> =
-            selector.into_iter().flatten().map(|(key, value)| (key.as_str().into(), text(value).into())).collect();
-        let labels = wanted.iter().cloned().map(Some).chain([None]);
+    /// Returns whether a new object in `default` belongs in the namespace of the release. A policy that selects pods
+    /// does if it selects workloads of the manifests, and none of them states its namespace.
+    fn is_for_release(&self, new: &Fact) -> bool {
+        let by_labels =
+            |own: &Option<_>| own.clone().map(|match_labels| LabelSelector { match_labels, ..Default::default() });
+        let selector = match new {
+            Fact::NetworkPolicy(policy) => Some(policy.pods.clone()),
+            Fact::AuthorizationPolicy(policy) => by_labels(&policy.selector),
+            Fact::PeerAuthentication(policy) => by_labels(&policy.selector),
+            _ => None,
+        };
+        let Some(selector) = selector.filter(|own| !own.is_empty()) else { return self.implies_default };
+        let labels = selector.match_labels.iter().cloned().map(Some).chain([None]);
         let lists = labels.map(|label| self.in_default.get(&label).map_or(&[][..], Vec::as_slice));
         let candidates = lists.min_by_key(|list| list.len()).unwrap_or_default().iter().map(|at| &self.workloads[*at]);
-        let mut selected = candidates
-            .filter(|own| wanted.iter().all(|(key, value)| own.pods[0].labels.get(key) == Some(value)))
-            .peekable();
+        let mut selected = candidates.filter(|own| selector.selects(&own.pods[0].labels)).peekable();
         selected.peek().is_some() && selected.all(|own| !self.objects[own.object].states_namespace())
     }
 

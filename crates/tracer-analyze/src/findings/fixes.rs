@@ -267,13 +267,13 @@ pub(super) fn describe_change(
         let workload = &chart.workloads[chart.find_workload(pod)?];
         patch.fields =
             workload.patch_template(serde_json::json!({"metadata": {"labels": patch.fields["metadata"]["labels"]}}));
-        chart.omit_implied_namespace(&mut patch.fields);
+        chart.omit_implied_namespace(&mut patch.fields, None);
         let (place, object) = chart.describe(&workload.place("/metadata/labels"));
         return Some(patch.into_change(object, "change", Some(place)));
     }
     let object = change.before.as_ref().and_then(|_| chart.find(kind, &key.namespace, &key.name));
     if object.is_some() || change.before.is_none() {
-        chart.omit_implied_namespace(&mut patch.fields);
+        chart.omit_implied_namespace(&mut patch.fields, Some(&change.after));
     }
     let place =
         object.map(|at| locate(&chart.objects[at], if kind == "Service" { "/spec/ports" } else { "/spec" }, None));

@@ -278,7 +278,7 @@ impl<'c> ScrapePlanner<'_, 'c> {
         fields["kind"] = source.kind().into();
         fields["metadata"]["name"] = source.name().into();
         fields["metadata"]["namespace"] = source.namespace().into();
-        self.chart.omit_implied_namespace(&mut fields);
+        self.chart.omit_implied_namespace(&mut fields, None);
         ManifestPatch { fields, weakens: Vec::from_iter(weakens), applicability }.into_change(
             object,
             "change",

@@ -97,8 +97,22 @@ fn a_patch_names_the_namespace_default_only_if_the_manifests_do() {
     run_command(&files, "analyze -f chart.yaml --facts mesh.yaml")
         .assert(1, &["kind: NetworkPolicy", "namespace: default"]);
     let hook = hook.replace("namespace: shop", "namespace: default");
-    let mixed = analyze(&(denied.replace(", namespace: default", "") + &hook), "");
-    assert!(mixed.out.contains("kind: NetworkPolicy") && !mixed.out.contains("namespace: default"), "{}", mixed.out);
+    let of_release = denied.replace(", namespace: default", "");
+    let alike = hook.replace("app: hook", "app: web, job: migrate");
+    let gateway = "{gatewayClassName: istio, listeners: [{name: h, port: 80, protocol: HTTP}]}";
+    let route = "{hostnames: [a.example.com], parentRefs: [{name: g}], rules: [{matches: [{path: {type: Exact, value: /a}}], \
+                 backendRefs: [{name: web, namespace: default, port: 80}]}]}";
+    let api = "gateway.networking.k8s.io/v1";
+    let edge = (object(api, "Gateway", "g", gateway) + &object(api, "HTTPRoute", "r", route)).replace("shop", "edge");
+    for (manifests, name) in [
+        (of_release.clone() + &hook, "web-from-cart"),
+        (of_release + &alike, "web-from-cart"),
+        (chart("").replace(", namespace: shop", "") + &edge + &hook, "web-from-edge-grant"),
+    ] {
+        let out = analyze(&manifests, "").out;
+        let (_, patch) = out.split_once(&format!("name: {name}")).expect(&out);
+        assert_eq!(patch.lines().nth(1).map(str::trim), Some("spec:"), "{out}");
+    }
     let implied = analyze(&manifests.replace(", namespace: shop", ""), "");
     implied.assert(1, &["kind: PodMonitor"]);
     assert!(!implied.out.contains("namespace: default"), "{}", implied.out);
