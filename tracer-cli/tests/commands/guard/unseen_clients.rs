@@ -159,6 +159,8 @@ fn other_rules_and_former_denials_count_for_a_new_identity() {
     );
     let of_namespace = denied.replace("selector: {matchLabels: {app: web}}, action", "action");
     edit(&of_namespace, &of_namespace, &renamed).expect(0, &[], &[]);
+    let uncertain = denied.replace("{matchLabels: {app: web}}, action", "{}, action");
+    edit(&uncertain, &uncertain, &renamed).expect(1, &["admitted from shop/cart"], &[]);
     let inject = ", sidecar.istio.io/inject: 'false'";
     let outside = denied.replace("{labels: {app: cart", &format!("{{labels: {{app: cart{inject}"));
     edit(&outside, inject, "").expect(1, &["admitted from shop/cart"], &[]);

@@ -72,10 +72,14 @@ impl<'i> NamingPolicies<'i> {
                 AuthorizationAction::Deny => {
                     let mut former = scopes[0].index.authorization_policies(&policy.key.namespace).iter();
                     let former = former.find(|own| {
-                        let [wider, narrower] = [*own, **policy].map(|own| own.selector.clone().unwrap_or_default());
+                        // In ambient mode, an empty selector may select no pod.
+                        let is_wider = own.selector.as_ref().is_none_or(|wider| {
+                            let narrower = policy.selector.as_ref();
+                            narrower.is_some_and(|own| own == wider || !wider.is_empty() && wider.selects(own))
+                        });
                         (&own.key, &own.action, &own.targets, own.dry_run)
                             == (&policy.key, &policy.action, &policy.targets, false)
-                            && wider.iter().all(|(key, value)| narrower.get(key) == Some(value))
+                            && is_wider
                     });
                     let denied = [was, former.map(|own| list_accesses(own, domain, old)).unwrap_or_default()].concat();
                     is.iter().any(|access| !is_covered(access, &denied))
