@@ -206,7 +206,7 @@ pub struct FailureTrack {
     /// The addresses of the client in the records. A record for many clients has only one of them.
     pub addresses: BTreeSet<std::net::IpAddr>,
     pub is_from_gateway: bool,
-    /// Whether the client sends HTTP and has no sidecar, so that it may forward the requests of others.
+    /// Whether the client is not in the mesh and may send HTTP, so that it may forward the requests of others.
     pub may_forward: bool,
     /// The workloads and Services that can have served the calls, as `namespace/name`.
     pub servers: BTreeSet<String>,

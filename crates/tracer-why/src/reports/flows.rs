@@ -213,7 +213,7 @@ fn has_worked(record: &Record) -> bool {
 }
 
 /// A gateway's TLS does not count: it is a gap unless a witness covers it.
-fn is_opaque(record: &Record) -> bool {
+pub(super) fn is_opaque(record: &Record) -> bool {
     let is_unread = record
         .first_bytes
         .as_ref()

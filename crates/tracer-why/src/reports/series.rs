@@ -4,6 +4,7 @@
 //! A series keeps the names and the texts, so each record needs only a small `Report`.
 
 use super::call::{FlowOrder, ObservedCall};
+use super::flows::is_opaque;
 use crate::phrases::describe_response;
 use crate::records::{ProxyPool, RecordEndpoint, RecordStanding, describe_lookup, list_server_names, rank_gateway};
 use jiff::Timestamp;
@@ -51,6 +52,8 @@ pub(crate) struct Series {
     pub(crate) has_sidecar_client: bool,
     pub(crate) has_gateway_client: bool,
     pub(crate) has_outside_client: bool,
+    /// Whether the client is not in the mesh and may send HTTP, so that it may forward the requests of others.
+    pub(crate) may_forward: bool,
     /// Whether the node saw only a SYN, so that no handshake identifies the connection.
     pub(crate) is_only_syn: bool,
     /// Whether the client's proxy may have repeated such a request, so that it did not fail for the client.
@@ -221,6 +224,8 @@ impl Series {
                 || record.class == Class::Rejected.code() && !record.is_failure())
                 && record.reason.as_deref().is_none_or(|reason| !NEVER_RETRIED.contains(&reason)),
             is_http: is_http(record),
+            may_forward: !is_opaque(record)
+                && ![DataplaneMode::Sidecar, DataplaneMode::Ambient].iter().any(|own| record.client.mesh == own.code()),
             client: client.map_or_else(|| key.from.clone(), |(namespace, name)| format!("{namespace}/{name}")),
             key,
             client_ip: record.client.ip,

@@ -134,7 +134,7 @@ pub(super) fn explain_problems(range: TimeRange, hearing: &Hearing, problems: &m
             let is_client = problem.tracks.iter().any(|track| track.client == proxy.workload);
             let clients = problem.tracks.iter().filter_map(|track| hearing.pods.get(&track.client)).flatten();
             // Behind a gateway, a sidecar logs the address of the gateway's client. A client without a proxy may be one.
-            let may_forward = problem.tracks.iter().any(|track| track.may_forward);
+            let may_forward = clients.clone().next().is_none() && problem.tracks.iter().any(|track| track.may_forward);
             let is_forwarded = problem.gateway.is_some() || problem.tracks.iter().any(|track| track.is_from_gateway);
             let recorded = problem
                 .tracks

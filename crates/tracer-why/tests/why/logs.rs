@@ -655,11 +655,13 @@ fn a_refusal_in_a_log_without_details_leaves_the_gap() {
 #[test]
 fn the_line_of_another_client_explains_no_problem() {
     let denied = "30 authorization-denied";
-    // Only a client of HTTP without a sidecar may forward the requests of others.
+    // Only a client without a proxy that may send HTTP can forward the requests of others.
     for (client, mesh, send, expected) in [
         ("front", "sidecar", "tcp", denied),
         ("another", "sidecar", "http", "30 ?"),
+        ("another", "ambient", "http", "30 ?"),
         ("another", "none", "tcp", "30 ?"),
+        ("another", "none", "unknown", denied),
         ("another", "none", "http", denied),
     ] {
         let front = json!({ "ip": address("front"), "port": 80, "namespace": "shop", "pod": "front-0", "workload": "front", "mesh": mesh });
