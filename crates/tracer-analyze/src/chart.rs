@@ -8,6 +8,7 @@ use std::sync::Arc;
 use tracer_api::ManifestPlace;
 use tracer_istio::mesh::facts::{Fact, Kind, LabelSelector, Pod, Workload};
 use tracer_istio::mesh::index::Index;
+use tracer_istio::mesh::waypoint::GATEWAY_NAME;
 use tracer_istio::net::Name;
 use tracer_objects::derive::{WorkloadManifest, find_template_pointer, find_workload_ref};
 use tracer_objects::{FactsLocation, SourceObject};
@@ -166,7 +167,7 @@ impl<'o> Chart<'o> {
     }
 
     /// Returns whether a new object in `default` belongs in the namespace of the release. A policy that selects pods
-    /// does if it selects workloads of the manifests, and none of them states its namespace.
+    /// does if it selects workloads or a Gateway of the manifests, and none of them states its namespace.
     fn is_for_release(&self, new: &Fact) -> bool {
         let by_labels =
             |own: &Option<_>| own.clone().map(|match_labels| LabelSelector { match_labels, ..Default::default() });
@@ -177,6 +178,10 @@ impl<'o> Chart<'o> {
             _ => None,
         };
         let Some(selector) = selector.filter(|own| !own.is_empty()) else { return self.implies_default };
+        let gateway = selector.match_labels.get(GATEWAY_NAME).and_then(|name| self.find("Gateway", "default", name));
+        if let Some(at) = gateway {
+            return !self.objects[at].states_namespace();
+        }
         let labels = selector.match_labels.iter().cloned().map(Some).chain([None]);
         let lists = labels.map(|label| self.in_default.get(&label).map_or(&[][..], Vec::as_slice));
         let candidates = lists.min_by_key(|list| list.len()).unwrap_or_default().iter().map(|at| &self.workloads[*at]);

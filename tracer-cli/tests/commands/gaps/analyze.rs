@@ -104,7 +104,12 @@ fn a_patch_names_the_namespace_default_only_if_the_manifests_do() {
                  backendRefs: [{name: web, namespace: default, port: 80}]}]}";
     let api = "gateway.networking.k8s.io/v1";
     let edge = (object(api, "Gateway", "g", gateway) + &object(api, "HTTPRoute", "r", route)).replace("shop", "edge");
+    let egress = "[{to: [{namespaceSelector: {matchExpressions: [{key: kubernetes.io/metadata.name, operator: NotIn, values: [default]}]}}]}]";
+    let spec = format!("{{podSelector: {{}}, policyTypes: [Egress], egress: {egress}}}");
+    let closed = object("networking.k8s.io/v1", "NetworkPolicy", "closed", &spec);
+    let own_gateway = chart("") + &closed + &edge.replace("edge", "shop").replace(" namespace: default,", "");
     for (manifests, name) in [
+        (own_gateway.replace(", namespace: shop", ""), "g-istio-to-web"),
         (of_release.clone() + &hook, "web-from-cart"),
         (of_release + &alike, "web-from-cart"),
         (chart("").replace(", namespace: shop", "") + &edge + &hook, "web-from-edge-grant"),
