@@ -175,7 +175,9 @@ impl SeriesTable {
         call: ObservedCall,
         route: Option<usize>,
     ) -> Report {
-        let Series { newest, examples, .. } = &mut self.series[index];
+        let Series { newest, examples, may_forward, .. } = &mut self.series[index];
+        let is_in_mesh = [DataplaneMode::Sidecar.code(), DataplaneMode::Ambient.code()].contains(&&*record.client.mesh);
+        *may_forward |= !is_in_mesh && !is_opaque(record);
         if record.time > newest.time {
             *newest = RecordTexts::new(record);
         }
@@ -224,8 +226,7 @@ impl Series {
                 || record.class == Class::Rejected.code() && !record.is_failure())
                 && record.reason.as_deref().is_none_or(|reason| !NEVER_RETRIED.contains(&reason)),
             is_http: is_http(record),
-            may_forward: !is_opaque(record)
-                && ![DataplaneMode::Sidecar, DataplaneMode::Ambient].iter().any(|own| record.client.mesh == own.code()),
+            may_forward: false,
             client: client.map_or_else(|| key.from.clone(), |(namespace, name)| format!("{namespace}/{name}")),
             key,
             client_ip: record.client.ip,

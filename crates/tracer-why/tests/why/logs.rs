@@ -676,6 +676,14 @@ fn the_line_of_another_client_explains_no_problem() {
         world.add_proxy("db", "db-0");
         world.calls(("front", "db"), (600..NOW, 10), &open).log("db", (600..NOW, 1), &denial);
         assert_eq!(list(&world.ask("shop/front").troubles), [expected]);
+
+        let mut check = open.clone();
+        check["first_bytes"]["send"] = json!("nothing");
+        let mut world = World::default();
+        world.add_proxy("db", "db-0");
+        world.calls(("front", "db"), (600..610, 10), &check).calls(("front", "db"), (610..NOW, 10), &open);
+        world.log("db", (600..NOW, 1), &denial);
+        assert_eq!(list(&world.ask("shop/front").troubles), [expected], "after a check of the port");
     }
 }
 
