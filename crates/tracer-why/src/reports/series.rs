@@ -52,8 +52,9 @@ pub(crate) struct Series {
     pub(crate) has_sidecar_client: bool,
     pub(crate) has_gateway_client: bool,
     pub(crate) has_outside_client: bool,
-    /// Whether the client is not in the mesh and may send HTTP, so that it may forward the requests of others.
-    pub(crate) may_forward: bool,
+    /// Whether the client is not in the mesh and sends HTTP, so that it may forward the requests of others. `None` if
+    /// no record shows what it sends.
+    pub(crate) may_forward: Option<bool>,
     /// Whether the node saw only a SYN, so that no handshake identifies the connection.
     pub(crate) is_only_syn: bool,
     /// Whether the client's proxy may have repeated such a request, so that it did not fail for the client.
@@ -177,7 +178,9 @@ impl SeriesTable {
     ) -> Report {
         let Series { newest, examples, may_forward, .. } = &mut self.series[index];
         let is_in_mesh = [DataplaneMode::Sidecar.code(), DataplaneMode::Ambient.code()].contains(&&*record.client.mesh);
-        *may_forward |= !is_in_mesh && !is_opaque(record);
+        if is_in_mesh || is_http(record) || is_opaque(record) {
+            *may_forward = (*may_forward).max(Some(!is_in_mesh && is_http(record)));
+        }
         if record.time > newest.time {
             *newest = RecordTexts::new(record);
         }
@@ -226,7 +229,7 @@ impl Series {
                 || record.class == Class::Rejected.code() && !record.is_failure())
                 && record.reason.as_deref().is_none_or(|reason| !NEVER_RETRIED.contains(&reason)),
             is_http: is_http(record),
-            may_forward: false,
+            may_forward: None,
             client: client.map_or_else(|| key.from.clone(), |(namespace, name)| format!("{namespace}/{name}")),
             key,
             client_ip: record.client.ip,

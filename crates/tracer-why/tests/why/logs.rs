@@ -656,13 +656,15 @@ fn a_refusal_in_a_log_without_details_leaves_the_gap() {
 fn the_line_of_another_client_explains_no_problem() {
     let denied = "30 authorization-denied";
     // Only a client without a proxy that may send HTTP can forward the requests of others.
-    for (client, mesh, send, expected) in [
-        ("front", "sidecar", "tcp", denied),
-        ("another", "sidecar", "http", "30 ?"),
-        ("another", "ambient", "http", "30 ?"),
-        ("another", "none", "tcp", "30 ?"),
-        ("another", "none", "unknown", denied),
-        ("another", "none", "http", denied),
+    for (client, mesh, [first, send], expected) in [
+        ("front", "sidecar", ["tcp", "tcp"], denied),
+        ("another", "sidecar", ["http", "http"], "30 ?"),
+        ("another", "ambient", ["http", "http"], "30 ?"),
+        ("another", "none", ["tcp", "tcp"], "30 ?"),
+        ("another", "none", ["unknown", "tcp"], "30 ?"),
+        ("another", "none", ["unknown", "unknown"], denied),
+        ("another", "none", ["none", "http"], denied),
+        ("another", "none", ["http", "none"], denied),
     ] {
         let front = json!({ "ip": address("front"), "port": 80, "namespace": "shop", "pod": "front-0", "workload": "front", "mesh": mesh });
         let open = json!({ "class": "rejected", "reason": null, "scope": "connection", "client": front, "first_bytes": { "send": send } });
@@ -672,18 +674,13 @@ fn the_line_of_another_client_explains_no_problem() {
             downstream_ip: Some(address(client)),
             ..AccessEntry::default()
         };
+        let mut earlier = open.clone();
+        earlier["first_bytes"]["send"] = json!(first);
         let mut world = World::default();
         world.add_proxy("db", "db-0");
-        world.calls(("front", "db"), (600..NOW, 10), &open).log("db", (600..NOW, 1), &denial);
-        assert_eq!(list(&world.ask("shop/front").troubles), [expected]);
-
-        let mut check = open.clone();
-        check["first_bytes"]["send"] = json!("nothing");
-        let mut world = World::default();
-        world.add_proxy("db", "db-0");
-        world.calls(("front", "db"), (600..610, 10), &check).calls(("front", "db"), (610..NOW, 10), &open);
+        world.calls(("front", "db"), (600..610, 10), &earlier).calls(("front", "db"), (610..NOW, 10), &open);
         world.log("db", (600..NOW, 1), &denial);
-        assert_eq!(list(&world.ask("shop/front").troubles), [expected], "after a check of the port");
+        assert_eq!(list(&world.ask("shop/front").troubles), [expected], "{mesh} {first} {send}");
     }
 }
 
