@@ -24,7 +24,7 @@ pub(super) fn find_tracks(
         let mut track = FailureTrack {
             client: client.to_owned(),
             addresses: reports.iter().map(|own| series[own.series].client_ip).collect(),
-            may_forward: reports.iter().any(|own| series[own.series].may_forward != Some(false)),
+            may_forward: reports.iter().filter_map(|own| series[own.series].may_forward).max().unwrap_or(true),
             count: count(series, &reports),
             watched_since,
             ..FailureTrack::default()

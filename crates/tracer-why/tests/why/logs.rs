@@ -674,13 +674,18 @@ fn the_line_of_another_client_explains_no_problem() {
             downstream_ip: Some(address(client)),
             ..AccessEntry::default()
         };
-        let mut earlier = open.clone();
-        earlier["first_bytes"]["send"] = json!(first);
-        let mut world = World::default();
-        world.add_proxy("db", "db-0");
-        world.calls(("front", "db"), (600..610, 10), &earlier).calls(("front", "db"), (610..NOW, 10), &open);
-        world.log("db", (600..NOW, 1), &denial);
-        assert_eq!(list(&world.ask("shop/front").troubles), [expected], "{mesh} {first} {send}");
+        // A second replica has a series of its own. Only HTTP has the address of a forwarder's client.
+        for (pod, is_http) in [("front-0", true), ("front-1", true), ("front-0", false)] {
+            let mut earlier = open.clone();
+            earlier["first_bytes"]["send"] = json!(first);
+            earlier["client"]["pod"] = json!(pod);
+            let mut world = World::default();
+            world.add_proxy("db", "db-0");
+            world.calls(("front", "db"), (600..610, 10), &earlier).calls(("front", "db"), (610..NOW, 10), &open);
+            world.log("db", (600..NOW, 1), &AccessEntry { is_http, ..denial.clone() });
+            let expected = if is_http || client == "front" { expected } else { "30 ?" };
+            assert_eq!(list(&world.ask("shop/front").troubles), [expected], "{mesh} {first} {send} {pod} {is_http}");
+        }
     }
 }
 
