@@ -185,7 +185,9 @@ impl Classifier {
             return Decision::Wait(Some(stalled_at));
         }
         let upstream_deadline = established_at + MAX_UPSTREAM_WAIT;
-        let awaits_upstream = || flow.is_complete() && remaining.iter().any(|own| lacks_upstream(flow, own));
+        let may_have_sent = flow.root.has_client_payload() || !self.config.first_bytes;
+        let awaits_upstream =
+            || flow.can_follow_proxies() && remaining.iter().any(|own| lacks_upstream(flow, own, may_have_sent));
         if now < upstream_deadline && (flow.may_have_dropped_local_leg() || awaits_upstream()) {
             return Decision::Wait(Some(upstream_deadline));
         }
@@ -544,10 +546,11 @@ fn is_behind_ztunnel(index: &Index, accepted: &LegSocket) -> bool {
 }
 
 /// Returns whether this candidate requires an upstream leg that is missing so far. Only a TCP filter chain requires
-/// such a leg: there, the proxy opens an upstream connection for each connection that it accepts.
-fn lacks_upstream(flow: &FlowView<'_>, candidate: &CandidateOutcome<'_>) -> bool {
+/// such a leg: there, the proxy opens an upstream connection for each connection that it accepts. A proxy that sniffs
+/// the protocol connects only after the client's first bytes.
+fn lacks_upstream(flow: &FlowView<'_>, candidate: &CandidateOutcome<'_>, may_have_sent: bool) -> bool {
     let path = &candidate.outcome.path;
-    let can_connect = !path.source_sniffs || flow.root.has_client_payload();
+    let can_connect = !path.source_sniffs || may_have_sent;
     flow.is_captured()
         && flow.upstream.is_empty()
         && path.captured

@@ -413,11 +413,12 @@ impl<'a> FlowView<'a> {
     /// Returns whether everything that the proxies did for this flow was seen. Only then does the absence of something,
     /// such as an upstream leg, count as evidence.
     pub fn is_complete(&self) -> bool {
-        self.events_lost == 0
-            && !self.is_ambiguous()
-            && !self.is_adopted()
-            && !self.root.unexplained
-            && !self.may_lack_sockets()
+        self.can_follow_proxies() && !self.root.unexplained
+    }
+
+    /// Returns whether a connection that a proxy opens for this flow can still be seen, and be matched with it.
+    pub fn can_follow_proxies(&self) -> bool {
+        self.events_lost == 0 && !self.is_ambiguous() && !self.is_adopted() && !self.may_lack_sockets()
     }
 
     /// Returns whether a SYN of the flow is unanswered.

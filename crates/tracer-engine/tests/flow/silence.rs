@@ -1,9 +1,10 @@
 //! Connections without any payload: a stall, or an unused connection of a pool.
 
-use crate::lab::{Cluster, Lab, flows, run};
+use crate::lab::{Cluster, Lab, endpoint, flows, run, run_with};
 use crate::wire::{Sender, payloads};
 use std::time::Duration;
 use tracer_engine::record::FlowRecord;
+use tracer_engine::socket::ConnectError;
 use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_istio::mesh::facts::MtlsMode;
 use tracer_istio::net::Ktime;
@@ -176,5 +177,45 @@ fn the_destination_alone_names_the_stall_of_a_client_with_a_sidecar() {
         let verdicts: Vec<_> =
             flows(&lab.records_of(&[pod])).iter().map(|own| (own.verdict.reason, own.verdict.cause())).collect();
         assert_eq!(verdicts, [(Some(Reason::ServerFirstStall), Some(Cause::DestinationSniffs))], "{pod}");
+    }
+}
+
+/// The first event of a connect is its first retransmission, which the kernel may hide from the probes.
+#[test]
+fn trap_31_a_call_waits_for_a_proxys_connect_that_shows_late() {
+    for (first_bytes, port_name) in [(true, "db"), (true, "tcp"), (false, "db"), (false, "tcp")] {
+        let cases = [(1, false, false), (3, false, false), (7, false, true), (3, true, false), (3, true, true)];
+        for (first_seen, is_answered, has_own_connection) in cases {
+            let cluster = Cluster::new(&["istio-system", "shop"]).sidecar(CLIENT, "10.244.1.10");
+            let cluster = cluster.plain("shop/db-0", "10.244.1.20");
+            let mut lab =
+                Lab::new(cluster.vip("shop/db", "10.96.0.5", &[("db-0", "10.244.1.20")], &[(port_name, 7000, 7000)]));
+            let mut app = lab.connect_captured(CLIENT, "10.96.0.5:7000");
+            if first_bytes {
+                lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
+            }
+            let mut upstream = lab.wire.connect(lab.proxy_process(CLIENT, 0), endpoint("10.244.1.20:7000"));
+            if has_own_connection {
+                let mut own = lab.wire.connect(lab.proxy_process(CLIENT, 1), endpoint("192.0.2.1:15012"));
+                lab.wire.establish(&mut own);
+            }
+            lab.wire.advance(Duration::from_secs(first_seen));
+            lab.wire.retransmit(&upstream, 1);
+            if is_answered {
+                lab.accept_at(&mut upstream, "shop/db-0");
+            } else {
+                lab.wire.advance(Duration::from_secs(10 - first_seen));
+                lab.wire.fail(&upstream, ConnectError::Abandoned);
+                lab.wire.reset(&app, Sender::Server);
+            }
+            let engine = Engine::new(EngineConfig { first_bytes, ..EngineConfig::default() });
+            let records = run_with(engine, &lab.cluster, lab.wire.events);
+            let mut calls = flows(&records);
+            calls.retain(|flow| flow.server.port != 15012);
+            let case = format!("{first_bytes} {port_name} {first_seen} {has_own_connection}: {calls:#?}");
+            let [flow] = calls[..] else { panic!("not one flow: {case}") };
+            assert_eq!(flow.verdict.reason == Some(Reason::TimedOut), !is_answered, "{case}");
+            assert_eq!(flow.verdict.class == Class::Rejected, !is_answered, "{case}");
+        }
     }
 }
