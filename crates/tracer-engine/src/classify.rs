@@ -99,6 +99,10 @@ pub enum Decision {
 /// ten seconds for which a proxy tries to connect.
 const MAX_UPSTREAM_WAIT: Duration = Duration::from_secs(12);
 
+/// The same for a flow whose upstream leg may have gone unmatched. It makes later calls ambiguous while it waits, so it
+/// waits only for a SYN's second retransmission, which comes within three seconds. The kernel may hide the first one.
+const MAX_UNEXPLAINED_WAIT: Duration = Duration::from_millis(3500);
+
 /// How long the kubelet usually takes to report that a pod's init containers have ended.
 const INIT_STATUS_DELAY: Duration = Duration::from_secs(3);
 
@@ -185,10 +189,15 @@ impl Classifier {
             return Decision::Wait(Some(stalled_at));
         }
         let upstream_deadline = established_at + MAX_UPSTREAM_WAIT;
+        if now < upstream_deadline && flow.may_have_dropped_local_leg() {
+            return Decision::Wait(Some(upstream_deadline));
+        }
+        let upstream_deadline =
+            if flow.root.unexplained { established_at + MAX_UNEXPLAINED_WAIT } else { upstream_deadline };
         let may_have_sent = flow.root.has_client_payload() || !self.config.first_bytes;
         let awaits_upstream =
             || flow.can_follow_proxies() && remaining.iter().any(|own| lacks_upstream(flow, own, may_have_sent));
-        if now < upstream_deadline && (flow.may_have_dropped_local_leg() || awaits_upstream()) {
+        if now < upstream_deadline && awaits_upstream() {
             return Decision::Wait(Some(upstream_deadline));
         }
         if now < deadline {

@@ -184,7 +184,7 @@ fn the_destination_alone_names_the_stall_of_a_client_with_a_sidecar() {
 #[test]
 fn trap_31_a_call_waits_for_a_proxys_connect_that_shows_late() {
     for (first_bytes, port_name) in [(true, "db"), (true, "tcp"), (false, "db"), (false, "tcp")] {
-        let cases = [(1, false, false), (3, false, false), (7, false, true), (3, true, false), (3, true, true)];
+        let cases = [(1, false, false), (7, false, false), (3, false, true), (3, true, false), (3, true, true)];
         for (first_seen, is_answered, has_own_connection) in cases {
             let cluster = Cluster::new(&["istio-system", "shop"]).sidecar(CLIENT, "10.244.1.10");
             let cluster = cluster.plain("shop/db-0", "10.244.1.20");
@@ -218,4 +218,22 @@ fn trap_31_a_call_waits_for_a_proxys_connect_that_shows_late() {
             assert_eq!(flow.verdict.class == Class::Rejected, !is_answered, "{case}");
         }
     }
+}
+
+#[test]
+fn a_call_to_an_unknown_endpoint_does_not_keep_a_later_call_from_its_upstream_leg() {
+    let mut lab = mesh(7000, 7000);
+    let mut first = lab.connect_captured(CLIENT, "10.96.0.5:7000");
+    lab.wire.send(&mut first, Sender::Client, &payloads::OTHER);
+    let mut unmatched = lab.wire.connect(lab.proxy_process(CLIENT, 0), endpoint("10.244.1.21:7000"));
+    lab.wire.establish(&mut unmatched);
+    lab.wire.advance(Duration::from_secs(4));
+    let mut later = lab.connect_captured(CLIENT, "10.96.0.5:7000");
+    lab.wire.send(&mut later, Sender::Client, &payloads::OTHER);
+    let upstream = lab.wire.connect(lab.proxy_process(CLIENT, 0), endpoint("10.244.1.20:7000"));
+    lab.wire.fail(&upstream, ConnectError::Refused);
+    lab.wire.reset(&later, Sender::Server);
+    let records = run(&lab.cluster, lab.wire.events);
+    let flow = flows(&records).into_iter().find(|flow| flow.client.port == later.client.local.port).unwrap();
+    assert_eq!((flow.verdict.class, flow.legs_ambiguous), (Class::Rejected, false), "{flow:#?}");
 }
