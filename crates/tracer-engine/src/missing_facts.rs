@@ -92,8 +92,12 @@ impl MissingFacts {
     pub(crate) fn take_waiting(&mut self, change: &OnDemandChange, has_pod: impl Fn(IpAddr) -> bool) -> Vec<LegKey> {
         let is_answered = |request: &FactRequest| match (change, request) {
             (OnDemandChange::NamespaceKnown(known), FactRequest::Namespace(namespace)) => known == namespace,
-            (OnDemandChange::NamespaceKnown(_), FactRequest::Address { ip, .. }) => has_pod(*ip),
-            (OnDemandChange::AddressResolved(resolved), FactRequest::Address { ip, .. }) => resolved == ip,
+            (OnDemandChange::NamespaceKnown(_), FactRequest::Address { ip, .. } | FactRequest::Recheck(ip)) => {
+                has_pod(*ip)
+            }
+            (OnDemandChange::AddressResolved(resolved), FactRequest::Address { ip, .. } | FactRequest::Recheck(ip)) => {
+                resolved == ip
+            }
             _ => false,
         };
         let waited_for = self.requested.iter_mut().filter(|(_, fact)| !fact.waiting.is_empty());

@@ -16,6 +16,12 @@ use tracer_istio::predict::is_unknown;
 /// How late a pod can be reported: the kubelet writes a pod's status at least every ten seconds.
 const MAX_DELAY: Duration = Duration::from_secs(10);
 
+/// How long a flow waits for the answer to a recheck. Rechecks yield to all other look-ups, so it may never come.
+const MAX_RECHECK_TIME: Duration = Duration::from_secs(2);
+
+/// The longest wait of a flow for a look-up and its recheck together.
+const MAX_CONFIRMATION_WAIT: Duration = Duration::from_secs(15);
+
 /// How often to check whether the facts have arrived.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -37,8 +43,7 @@ pub(super) fn lookup_time(index: &Index, flow: &FlowView<'_>) -> Ktime {
 /// more facts can be expected. Facts about the remote endpoint are expected only if the daemon also reads the pods of
 /// other nodes (`pods_of_all_nodes`).
 pub(super) fn next_check(index: &Index, flow: &FlowView<'_>, now: Ktime, pods_of_all_nodes: bool) -> Option<Ktime> {
-    let latest = flow.root.started_at() + MAX_DELAY;
-    if now >= latest {
+    if now.since(flow.root.started_at()) >= MAX_CONFIRMATION_WAIT {
         return None;
     }
     let socket = &flow.primary_socket()?.socket;
@@ -50,7 +55,17 @@ pub(super) fn next_check(index: &Index, flow: &FlowView<'_>, now: Ktime, pods_of
         _ => false,
     };
     let remote = socket.remote.ip.to_canonical();
-    let is_remote_expected = pods_of_all_nodes && may_be_reported(remote, index.address_owner(remote, as_of));
+    let remote_owner = pods_of_all_nodes.then(|| index.address_owner(remote, as_of));
+    if remote_owner == Some(AddressOwner::External)
+        && let Some(at) = await_recheck(index, flow, remote, now)
+    {
+        return Some(at);
+    }
+    let latest = flow.root.started_at() + MAX_DELAY;
+    if now >= latest {
+        return None;
+    }
+    let is_remote_expected = remote_owner.is_some_and(|owner| may_be_reported(remote, owner));
     if is_remote_expected && is_active(remote) {
         // If facts are read on demand, the new pod may be in a namespace that is not watched. No watch event reports
         // such a pod, so ask the API server for the pods with this address.
@@ -59,6 +74,21 @@ pub(super) fn next_check(index: &Index, flow: &FlowView<'_>, now: Ktime, pods_of
     let is_expected =
         is_remote_expected || may_be_reported(socket.local.ip, index.socket_owner(socket.origin(), as_of));
     is_expected.then(|| latest.min(now + CHECK_INTERVAL))
+}
+
+/// Without pod CIDRs, only a look-up tells a pod from a server outside the cluster, and the first one may come before
+/// the kubelet's report. Returns when to check again whether a second one has confirmed that `remote` has no pod.
+fn await_recheck(index: &Index, flow: &FlowView<'_>, remote: IpAddr, now: Ktime) -> Option<Ktime> {
+    let (unconfirmed, started_at) = (index.find_unconfirmed_absence(remote)?, flow.root.started_at());
+    // The first failed call does not wait, or a scan of the network would cost two look-ups for each address.
+    if started_at <= unconfirmed.start && !active_addresses(flow).contains(&remote) {
+        return None;
+    }
+    let latest = (unconfirmed.end.max(started_at) + MAX_RECHECK_TIME).min(started_at + MAX_CONFIRMATION_WAIT);
+    if (unconfirmed.end..latest).contains(&now) {
+        index.need_recheck(remote);
+    }
+    (now < latest).then(|| latest.min(now + CHECK_INTERVAL))
 }
 
 /// Returns whether `ip` may be the address of a deleted pod that the index has never seen. This can happen only if

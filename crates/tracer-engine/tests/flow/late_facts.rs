@@ -2,6 +2,7 @@
 
 use crate::lab::{Cluster, Lab, flows, key};
 use crate::wire::{Connection, Sender, payloads};
+use std::net::IpAddr;
 use std::time::Duration;
 use tracer_engine::record::{Attribution, FlowRecord, Record, UnknownReason};
 use tracer_engine::socket::{ConnectError, SocketEvent};
@@ -272,33 +273,103 @@ fn only_an_on_demand_engine_notes_that_a_deleted_pod_may_be_unknown() {
     assert!(!has_note(&run_with_changes(EngineConfig::default(), &lab, &lab.wire.events, &[])));
 }
 
-#[test]
-fn only_the_first_failed_call_to_an_address_without_a_pod_waits_for_a_lookup() {
-    let mut lab = lab();
-    for _ in 0..20 {
-        let call = lab.connect(CLIENT, "172.20.0.1:9090");
-        lab.wire.fail(&call, ConnectError::Refused);
-        lab.wire.advance(Duration::from_secs(15));
-    }
+/// Runs an engine that has only `CLIENT`, in a cluster without pod CIDRs. `answer` returns the facts for a look-up of an
+/// address. Returns these look-ups and the records.
+fn run_without_cidrs(lab: &Lab, answer: impl Fn(IpAddr, Ktime) -> Vec<Delta>) -> (Vec<FactRequest>, Vec<Record>) {
     let requests = std::cell::RefCell::new(Vec::new());
     let mut engine = lab.engine_on_demand(&[CLIENT]);
-    let without_cidrs = Node {
-        name: "own".into(),
-        addresses: [].into_iter().collect(),
-        pod_cidrs: [].into_iter().collect(),
-        kubelet_minor: None,
-        locality: None,
-    };
-    engine
-        .handle(Input::Facts { at: Ktime(2), delta: Delta::Upsert(Box::new(Fact::Node(without_cidrs))) }, &mut |_| {});
-    lab.answer_requests(&mut engine, &[CLIENT], |request, _| {
-        requests.borrow_mut().push(request.clone());
-        lab.cluster.answer(request)
+    for name in ["own".into(), pod(CLIENT).node] {
+        let (addresses, pod_cidrs) = ([].into_iter().collect(), [].into_iter().collect());
+        let node = Fact::Node(Node { name, addresses, pod_cidrs, kubelet_minor: None, locality: None });
+        engine.handle(Input::Facts { at: Ktime(2), delta: Delta::Upsert(Box::new(node)) }, &mut |_| {});
+    }
+    let records = lab.answer_requests(&mut engine, &[CLIENT], |request, at| match request {
+        FactRequest::Namespace(_) => lab.cluster.answer(request),
+        FactRequest::Address { ip, .. } | FactRequest::Recheck(ip) => {
+            requests.borrow_mut().push(request.clone());
+            answer(*ip, at)
+        }
     });
-    let (requests, ip) = (requests.into_inner(), [172, 20, 0, 1].into());
-    let requests: Vec<_> =
-        requests.into_iter().filter(|request| !matches!(request, FactRequest::Namespace(_))).collect();
-    assert_eq!(requests, [FactRequest::Address { ip, node: None }, FactRequest::Recheck(ip), FactRequest::Recheck(ip)]);
+    (requests.into_inner(), records)
+}
+
+fn no_pod(ip: IpAddr, _: Ktime) -> Vec<Delta> {
+    vec![Delta::OnDemand(OnDemandChange::AddressResolved(ip))]
+}
+
+/// Returns the seconds from `start` to each record of a flow.
+fn record_seconds(records: &[Record], start: Ktime) -> Vec<u64> {
+    flows(records).iter().map(|flow| flow.at.since(start).as_secs()).collect()
+}
+
+#[test]
+fn failed_calls_to_an_address_without_a_pod_need_few_lookups_and_are_not_delayed() {
+    let ip = [172, 20, 0, 1].into();
+    for (calls, rechecks) in [(1, 0), (20, 2)] {
+        let mut lab = lab();
+        let start = lab.wire.now;
+        for _ in 0..calls {
+            let call = lab.connect(CLIENT, "172.20.0.1:9090");
+            lab.wire.fail(&call, ConnectError::Refused);
+            lab.wire.advance(Duration::from_secs(15));
+        }
+        let (requests, records) = run_without_cidrs(&lab, no_pod);
+        assert_eq!(requests[0], FactRequest::Address { ip, node: None });
+        assert_eq!(requests[1..], vec![FactRequest::Recheck(ip); rechecks]);
+        assert_eq!(record_seconds(&records, start), (0..calls).map(|call| call * 15).collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn without_pod_cidrs_a_pod_that_calls_before_its_report_is_not_external() {
+    for (seconds, is_refused) in [(5, false), (5, true), (40, false), (40, true)] {
+        let mut lab = lab();
+        let reported = after(lab.wire.now, 4000);
+        let mut first = lab.connect(NEW, "10.244.1.20:80");
+        lab.accept_at(&mut first, CLIENT);
+        lab.wire.close(&first, Sender::Client);
+        lab.wire.advance(Duration::from_secs(seconds));
+        if is_refused {
+            let call = lab.connect(CLIENT, "10.244.1.30:80");
+            lab.wire.fail(&call, ConnectError::Refused);
+        } else {
+            play_answered_call(&mut lab, CLIENT, NEW);
+        }
+        let (requests, records) = run_without_cidrs(&lab, |ip, at| {
+            let found = [pod_upsert(UNWATCHED), Delta::OnDemand(OnDemandChange::NamespaceKnown("other".into()))];
+            found.into_iter().filter(|_| at >= reported).chain(no_pod(ip, at)).collect()
+        });
+        let ends = flows(&records).into_iter().flat_map(|flow| [&flow.client, &flow.server]);
+        let names: Vec<_> =
+            ends.filter(|end| end.ip.to_string() == ADDRESS).map(|end| identity_name(&end.identity)).collect();
+        assert_eq!(names, ["pod other/new-0"; 2], "{seconds} {is_refused}");
+        assert_eq!(requests.len(), 2, "{requests:?}");
+    }
+}
+
+#[test]
+fn only_the_first_calls_to_a_private_server_outside_the_cluster_wait_for_a_recheck() {
+    for (server, has_rechecks, expected) in [
+        ("172.20.0.1:80", true, [12, 12, 20]),
+        ("172.20.0.1:80", false, [14, 14, 22]),
+        ("8.8.8.8:80", true, [0, 10, 20]),
+    ] {
+        let mut lab = lab();
+        let start = lab.wire.now;
+        for _ in expected {
+            let mut call = lab.connect(CLIENT, server);
+            lab.wire.establish(&mut call);
+            lab.wire.send(&mut call, Sender::Client, &payloads::OTHER);
+            lab.wire.close(&call, Sender::Client);
+            lab.wire.advance(Duration::from_secs(10));
+        }
+        let answer = |ip, at| if has_rechecks || at < after(start, 1000) { no_pod(ip, at) } else { Vec::new() };
+        let (_, records) = run_without_cidrs(&lab, answer);
+        assert_eq!(record_seconds(&records, start), expected, "{server} {has_rechecks}");
+        for flow in flows(&records) {
+            assert_eq!((&flow.server.identity, flow.verdict.class), (&Attribution::External, Class::Unmeshed));
+        }
+    }
 }
 
 /// istiod needs some time to push a change to the proxy. Until the proxy has the change, the evidence fits the previous

@@ -67,7 +67,7 @@ pub(super) enum SearchResult {
 pub(super) enum Urgency {
     /// A flow waits for the answer.
     Needed,
-    /// The address had no pod before. It gets only the upper half of a rate limit, so that it never delays a flow.
+    /// The address had no pod before. It gets only the upper half of a rate limit, so that it never delays a first look-up.
     Recheck,
 }
 

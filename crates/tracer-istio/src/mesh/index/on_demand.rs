@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ pub enum FactRequest {
     Namespace(Name),
     /// The pods with this address. `node` is the node on which they run, if it is known.
     Address { ip: IpAddr, node: Option<Name> },
-    /// The pods with an address that had none at its last look-up. No flow waits for the answer.
+    /// The pods with an address that had none at its last look-up. Flows wait only for the first recheck.
     Recheck(IpAddr),
 }
 
@@ -250,6 +251,21 @@ impl Index {
             && let Some(request @ FactRequest::Address { node: Some(_), .. }) = self.address_request(known, ip, at)
         {
             known.request(request);
+        }
+    }
+
+    /// Returns the time of the answer "no pod" for an address outside the pod CIDRs, and the time of its recheck, until
+    /// that recheck has confirmed it.
+    pub fn find_unconfirmed_absence(&self, ip: IpAddr) -> Option<Range<Ktime>> {
+        let known = self.known_part.as_ref()?;
+        let first = known.resolved.get(&ip).filter(|resolved| resolved.rechecks == 0)?;
+        self.possible_request(known, ip).map(|_| first.at..first.at + RECHECK_AGES[0])
+    }
+
+    /// Requests a recheck for which a flow waits.
+    pub fn need_recheck(&self, ip: IpAddr) {
+        if let Some(known) = &self.known_part {
+            known.request(FactRequest::Recheck(ip));
         }
     }
 
