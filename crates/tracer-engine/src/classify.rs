@@ -99,9 +99,9 @@ pub enum Decision {
 /// ten seconds for which a proxy tries to connect.
 const MAX_UPSTREAM_WAIT: Duration = Duration::from_secs(12);
 
-/// The same for a flow whose upstream leg may have gone unmatched. It makes later calls ambiguous while it waits, so it
-/// waits only for a SYN's second retransmission, which comes within three seconds. The kernel may hide the first one.
-const MAX_UNEXPLAINED_WAIT: Duration = Duration::from_millis(3500);
+/// The same for a flow that its client has left, or whose upstream leg may have gone unmatched. It waits only for a
+/// SYN's second retransmission, which comes within three seconds. The kernel may hide the first one.
+const SHORT_UPSTREAM_WAIT: Duration = Duration::from_millis(3500);
 
 /// How long the kubelet usually takes to report that a pod's init containers have ended.
 const INIT_STATUS_DELAY: Duration = Duration::from_secs(3);
@@ -178,6 +178,10 @@ impl Classifier {
         if now < reported_at && analysis.hints.is_refused_in_init_container() {
             return Decision::Wait(Some(reported_at));
         }
+        let short_deadline = established_at + SHORT_UPSTREAM_WAIT;
+        if has_ended && now < short_deadline && analysis.may_have_left_a_connect() {
+            return Decision::Wait(Some(short_deadline));
+        }
         if has_ended || is_settled || analysis.evidence.contains(&Evidence::Silent) {
             return Decision::Report(analysis.classification(&remaining));
         }
@@ -192,11 +196,12 @@ impl Classifier {
         if now < upstream_deadline && flow.may_have_dropped_local_leg() {
             return Decision::Wait(Some(upstream_deadline));
         }
-        let upstream_deadline =
-            if flow.root.unexplained { established_at + MAX_UNEXPLAINED_WAIT } else { upstream_deadline };
+        // An unexplained flow makes later calls ambiguous while it waits.
+        let upstream_deadline = if flow.root.unexplained { short_deadline } else { upstream_deadline };
         let may_have_sent = flow.root.has_client_payload() || !self.config.first_bytes;
-        let awaits_upstream =
-            || flow.can_follow_proxies() && remaining.iter().any(|own| lacks_upstream(flow, own, may_have_sent));
+        let awaits_upstream = || {
+            flow.can_follow_proxies() && remaining.iter().any(|own| lacks_upstream(flow, own.outcome, may_have_sent))
+        };
         if now < upstream_deadline && awaits_upstream() {
             return Decision::Wait(Some(upstream_deadline));
         }
@@ -377,6 +382,19 @@ impl FlowAnalysis<'_, '_> {
         remaining
     }
 
+    /// Returns whether the client of an ended flow may have given up while its proxy was connecting. Such a connect has
+    /// no event before its first retransmission.
+    fn may_have_left_a_connect(&self) -> bool {
+        let flow = self.flow;
+        let needs_upstream = |outcome: &Outcome| lacks_upstream(flow, outcome, false);
+        flow.is_captured()
+            && flow.upstream.is_empty()
+            && !flow.root.has_server_payload()
+            && flow.can_follow_proxies()
+            && !self.evidence.iter().any(|piece| matches!(piece, Evidence::EndedUnanswered { .. }))
+            && (flow.root.has_client_payload() || self.outcomes.iter().any(|own| own.iter().any(needs_upstream)))
+    }
+
     fn is_decided(&self) -> bool {
         self.evidence.iter().any(Evidence::is_decisive)
     }
@@ -554,11 +572,11 @@ fn is_behind_ztunnel(index: &Index, accepted: &LegSocket) -> bool {
     pod.is_some_and(|pod| matches!(*pod.enrolment, Enrolment::Ambient(AmbientCapture { inbound: true, .. })))
 }
 
-/// Returns whether this candidate requires an upstream leg that is missing so far. Only a TCP filter chain requires
+/// Returns whether this outcome requires an upstream leg that is missing so far. Only a TCP filter chain requires
 /// such a leg: there, the proxy opens an upstream connection for each connection that it accepts. A proxy that sniffs
 /// the protocol connects only after the client's first bytes.
-fn lacks_upstream(flow: &FlowView<'_>, candidate: &CandidateOutcome<'_>, may_have_sent: bool) -> bool {
-    let path = &candidate.outcome.path;
+fn lacks_upstream(flow: &FlowView<'_>, outcome: &Outcome, may_have_sent: bool) -> bool {
+    let path = &outcome.path;
     let can_connect = !path.source_sniffs || may_have_sent;
     flow.is_captured()
         && flow.upstream.is_empty()

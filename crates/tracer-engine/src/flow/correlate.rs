@@ -402,8 +402,9 @@ impl FlowTable {
         if !is_orphan || started_at < self.limits.proxies_known_from {
             proxy.add_worker(owner.tid);
         }
+        let deadline = started_at + self.limits.verdict_deadline;
         for leg in unexplained {
-            self.mark_leg(leg, LegMark::Unexplained);
+            self.mark_leg(leg, LegMark::Unexplained, deadline);
         }
         // The probes may have left out the true parent.
         let has_hidden_rival =
@@ -424,10 +425,10 @@ impl FlowTable {
                 }
                 self.waiting.note_change(parent);
                 self.verify_parent(key, predictor);
-                self.schedule(key, started_at + self.limits.verdict_deadline);
+                self.schedule(key, deadline);
             }
             _ if is_orphan => {}
-            _ => found.legs.into_iter().chain([key]).for_each(|leg| self.mark_leg(leg, mark)),
+            _ => found.legs.into_iter().chain([key]).for_each(|leg| self.mark_leg(leg, mark, deadline)),
         }
     }
 
@@ -441,7 +442,7 @@ impl FlowTable {
             return;
         }
         let Some(sni) = hello.sni.clone() else { return };
-        let to = client.socket.remote;
+        let (to, deadline) = (client.socket.remote, client.started_at + self.limits.verdict_deadline);
         let is_expected = self.view(self.root_of(key)).is_none_or(|flow| predictor.expects_sni(&flow, to, &sni));
         if is_expected {
             return;
@@ -452,8 +453,8 @@ impl FlowTable {
         if let Some(leg) = self.leg_mut(key) {
             leg.parent = None;
         }
-        self.mark_leg(parent, LegMark::Ambiguous);
-        self.mark_leg(key, LegMark::Ambiguous);
+        self.mark_leg(parent, LegMark::Ambiguous, deadline);
+        self.mark_leg(key, LegMark::Ambiguous, deadline);
     }
 
     /// Adds the parent of the ended leg `key` to the possible parents again, because the proxy may retry with a new

@@ -270,12 +270,14 @@ impl FlowTable {
         self.waiting.list_loose(queue).filter(may_fit).chain(filed).collect()
     }
 
-    pub(super) fn mark_leg(&mut self, key: LegKey, mark: LegMark) {
+    /// A mark shortens the wait for an onward leg, so the leg's flow is classified again by `deadline`.
+    pub(super) fn mark_leg(&mut self, key: LegKey, mark: LegMark, deadline: Ktime) {
         let Some(leg) = self.leg_mut(key) else { return };
         leg.unexplained |= mark == LegMark::Unexplained;
         leg.ambiguous |= mark >= LegMark::Ambiguous;
         leg.may_be_refused |= mark == LegMark::MayBeRefused;
         self.waiting.note_change(key);
+        self.schedule(key, deadline);
     }
 
     /// Returns the group of a waiting leg, and the time of its last change.

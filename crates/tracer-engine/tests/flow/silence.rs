@@ -221,19 +221,87 @@ fn trap_31_a_call_waits_for_a_proxys_connect_that_shows_late() {
 }
 
 #[test]
+fn a_client_that_gives_up_before_its_proxy_retransmits_gets_the_verdict_of_the_connect() {
+    let (http, other) = (Some(payloads::http("db")), Some(payloads::OTHER));
+    for (port_name, payload) in [("db", &other), ("tcp", &other), ("tcp", &None), ("http", &http), ("db", &http)] {
+        for (first_seen, is_answered) in [(1000, false), (3000, false), (1000, true)] {
+            let cluster = Cluster::new(&["istio-system", "shop"]).sidecar(CLIENT, "10.244.1.10");
+            let cluster = cluster.plain("shop/db-0", "10.244.1.20");
+            let mut lab =
+                Lab::new(cluster.vip("shop/db", "10.96.0.5", &[("db-0", "10.244.1.20")], &[(port_name, 7000, 7000)]));
+            let mut app = lab.connect_captured(CLIENT, "10.96.0.5:7000");
+            if let Some(payload) = payload {
+                lab.wire.send(&mut app, Sender::Client, payload);
+            }
+            let mut upstream = lab.wire.connect(lab.proxy_process(CLIENT, 0), endpoint("10.244.1.20:7000"));
+            lab.wire.advance(Duration::from_millis(500));
+            lab.wire.close(&app, Sender::Client);
+            lab.wire.advance(Duration::from_millis(first_seen - 500));
+            lab.wire.retransmit(&upstream, 1);
+            if is_answered {
+                lab.accept_at(&mut upstream, "shop/db-0");
+            } else {
+                lab.wire.advance(Duration::from_millis(10_000 - first_seen));
+                lab.wire.fail(&upstream, ConnectError::Abandoned);
+            }
+            let records = run(&lab.cluster, lab.wire.events);
+            let case = format!("{port_name} {payload:?} {first_seen} {is_answered}: {records:#?}");
+            let [flow] = flows(&records)[..] else { panic!("not one flow: {case}") };
+            assert_eq!(flow.verdict.reason == Some(Reason::TimedOut), !is_answered, "{case}");
+            assert_eq!(flow.verdict.class == Class::Rejected, !is_answered, "{case}");
+            assert_ne!(flow.verdict.reason, Some(Reason::FactsContradictEvidence), "{case}");
+        }
+    }
+}
+
+#[test]
+fn a_silent_client_hides_no_failed_connect_of_its_proxy_and_causes_none() {
+    for (error, reason) in [(ConnectError::Refused, Reason::Refused), (ConnectError::Abandoned, Reason::NoPayload)] {
+        let mut lab = mesh(3306, 3306);
+        let app = lab.connect_captured(CLIENT, "10.96.0.5:3306");
+        let upstream = lab.wire.connect(lab.proxy_process(CLIENT, 0), endpoint("10.244.1.20:3306"));
+        lab.wire.reset(&app, Sender::Client);
+        lab.wire.fail(&upstream, error);
+        let records = run(&lab.cluster, lab.wire.events);
+        let reasons: Vec<_> = flows(&records).iter().map(|flow| flow.verdict.reason).collect();
+        assert_eq!(reasons, [Some(reason)], "{records:#?}");
+    }
+}
+
+#[test]
+fn only_a_call_that_its_client_left_unanswered_waits_after_its_close() {
+    let cases = [(Sender::Client, false, 3), (Sender::Client, true, 0), (Sender::Server, false, 0)];
+    for (closed_by, is_answered, seconds) in cases {
+        let mut lab = mesh(7000, 7000);
+        let start = lab.wire.now;
+        let mut app = lab.connect_captured(CLIENT, "10.96.0.5:7000");
+        lab.wire.send(&mut app, Sender::Client, &payloads::http("db"));
+        if is_answered {
+            lab.wire.send(&mut app, Sender::Server, &payloads::app_response(200));
+        }
+        lab.wire.close(&app, closed_by);
+        let records = run(&lab.cluster, lab.wire.events);
+        assert_eq!(flows(&records)[0].at.since(start).as_secs(), seconds, "{closed_by:?} {is_answered}");
+    }
+}
+
+#[test]
 fn a_call_to_an_unknown_endpoint_does_not_keep_a_later_call_from_its_upstream_leg() {
-    let mut lab = mesh(7000, 7000);
-    let mut first = lab.connect_captured(CLIENT, "10.96.0.5:7000");
-    lab.wire.send(&mut first, Sender::Client, &payloads::OTHER);
-    let mut unmatched = lab.wire.connect(lab.proxy_process(CLIENT, 0), endpoint("10.244.1.21:7000"));
-    lab.wire.establish(&mut unmatched);
-    lab.wire.advance(Duration::from_secs(4));
-    let mut later = lab.connect_captured(CLIENT, "10.96.0.5:7000");
-    lab.wire.send(&mut later, Sender::Client, &payloads::OTHER);
-    let upstream = lab.wire.connect(lab.proxy_process(CLIENT, 0), endpoint("10.244.1.20:7000"));
-    lab.wire.fail(&upstream, ConnectError::Refused);
-    lab.wire.reset(&later, Sender::Server);
-    let records = run(&lab.cluster, lab.wire.events);
-    let flow = flows(&records).into_iter().find(|flow| flow.client.port == later.client.local.port).unwrap();
-    assert_eq!((flow.verdict.class, flow.legs_ambiguous), (Class::Rejected, false), "{flow:#?}");
+    for connect_millis in [0, 100] {
+        let mut lab = mesh(7000, 7000);
+        let mut first = lab.connect_captured(CLIENT, "10.96.0.5:7000");
+        lab.wire.send(&mut first, Sender::Client, &payloads::OTHER);
+        let mut unmatched = lab.wire.connect(lab.proxy_process(CLIENT, 0), endpoint("10.244.1.21:7000"));
+        lab.wire.advance(Duration::from_millis(connect_millis));
+        lab.wire.establish(&mut unmatched);
+        lab.wire.advance(Duration::from_secs(4));
+        let mut later = lab.connect_captured(CLIENT, "10.96.0.5:7000");
+        lab.wire.send(&mut later, Sender::Client, &payloads::OTHER);
+        let upstream = lab.wire.connect(lab.proxy_process(CLIENT, 0), endpoint("10.244.1.20:7000"));
+        lab.wire.fail(&upstream, ConnectError::Refused);
+        lab.wire.reset(&later, Sender::Server);
+        let records = run(&lab.cluster, lab.wire.events);
+        let flow = flows(&records).into_iter().find(|flow| flow.client.port == later.client.local.port).unwrap();
+        assert_eq!((flow.verdict.class, flow.legs_ambiguous), (Class::Rejected, false), "{flow:#?}");
+    }
 }
