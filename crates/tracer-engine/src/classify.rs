@@ -193,7 +193,7 @@ impl Classifier {
             return Decision::Wait(Some(stalled_at));
         }
         let upstream_deadline = established_at + MAX_UPSTREAM_WAIT;
-        if now < upstream_deadline && flow.may_have_dropped_local_leg() {
+        if now < upstream_deadline && (flow.may_have_dropped_local_leg() || flow.may_hang_upstream()) {
             return Decision::Wait(Some(upstream_deadline));
         }
         // An unexplained flow makes later calls ambiguous while it waits.
@@ -313,8 +313,11 @@ impl Classifier {
         }
         hints.ended_after_hello = flow.root.reset_by() == Some(Side::Server)
             && evidence.contains(&Evidence::AppMeshTls { continued: Some(false) });
-        if flow.legs().any(|leg| leg.may_be_refused) {
+        if flow.may_be_refused() {
             hints.add_possible_refusal();
+        }
+        if flow.may_hang_upstream() {
+            hints.add_possible_timeout();
         }
         // If the first payloads were not read, the byte counts still show which side sent data. The probes never read
         // the first payloads of a connection that was opened before they started.
@@ -391,7 +394,10 @@ impl FlowAnalysis<'_, '_> {
             && flow.upstream.is_empty()
             && !flow.root.has_server_payload()
             && flow.can_follow_proxies()
-            && !self.evidence.iter().any(|piece| matches!(piece, Evidence::EndedUnanswered { .. }))
+            && !self
+                .evidence
+                .iter()
+                .any(|piece| matches!(piece, Evidence::EndedUnanswered { .. } | Evidence::Tunnelled(_)))
             && (flow.root.has_client_payload() || self.outcomes.iter().any(|own| own.iter().any(needs_upstream)))
     }
 

@@ -480,7 +480,7 @@ impl FlowTable {
             parent: None,
             children: SmallVec::new(),
             ambiguous: false,
-            may_be_refused: false,
+            may_have_failed: false,
             unexplained: false,
             lost_before: self.events_lost,
             due: None,

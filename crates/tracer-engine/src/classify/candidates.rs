@@ -230,6 +230,13 @@ impl DeviationHints {
         self.not_listening = true;
     }
 
+    /// Adds the hint that a connect of the source's proxy got no answer, which may have been for this flow.
+    pub(super) fn add_possible_timeout(&mut self) {
+        if self.connect_failures.is_empty() {
+            self.connect_failures.push(Reason::TimedOut);
+        }
+    }
+
     pub(super) fn is_refused_in_init_container(&self) -> bool {
         self.app_refused && self.in_init_container
     }

@@ -80,7 +80,7 @@ pub(super) fn next_check(index: &Index, flow: &FlowView<'_>, now: Ktime, pods_of
 /// the kubelet's report. Returns when to check again whether a second one has confirmed that `remote` has no pod.
 fn await_recheck(index: &Index, flow: &FlowView<'_>, remote: IpAddr, now: Ktime) -> Option<Ktime> {
     let (unconfirmed, started_at) = (index.find_unconfirmed_absence(remote)?, flow.root.started_at());
-    // The first failed call does not wait, or a scan of the network would cost two look-ups for each address.
+    // The failed call that caused the look-up does not wait, so that an address that is tried once costs one look-up.
     if started_at <= unconfirmed.start && !active_addresses(flow).contains(&remote) {
         return None;
     }

@@ -446,6 +446,8 @@ fn flow_outcome(flow: &FlowView<'_>, verdict: &Verdict) -> FlowOutcome {
         return FlowOutcome::Closed;
     }
     let failed_hop = flow.hop().filter(|hop| hop.connect_error().is_some() || hop.is_unanswered());
+    // A proxy gives up its connect if its client leaves at once.
+    let failed_hop = failed_hop.filter(|_| verdict.reason != Some(Reason::NoPayload));
     let by_proxy = flow.is_captured() || flow.is_from_tunnel && verdict.reason != Some(Reason::Abandoned);
     leg_outcome(failed_hop.unwrap_or(flow.root), by_proxy)
 }

@@ -199,7 +199,7 @@ impl FlowTable {
             parent,
             children,
             ambiguous,
-            may_be_refused,
+            may_have_failed,
             unexplained,
             lost_before,
             retransmits_reported,
@@ -210,7 +210,7 @@ impl FlowTable {
         let Some(into) = self.leg_mut(other) else { return };
         into.syn_isn = into.syn_isn.or(syn_isn);
         into.ambiguous |= ambiguous;
-        into.may_be_refused |= may_be_refused;
+        into.may_have_failed |= may_have_failed;
         into.unexplained |= unexplained;
         into.lost_before = into.lost_before.min(lost_before);
         into.retransmits_reported = into.retransmits_reported.max(retransmits_reported);
@@ -393,8 +393,11 @@ impl FlowTable {
         let (owner, role, started_at) = (client.socket.owner, client.role, client.started_at);
         self.file_waiting(ProxyQueue::new(owner.netns, role), predictor);
         let Some((leg, client)) = self.leg(key).and_then(|leg| Some((leg, leg.client.as_ref()?))) else { return };
-        let is_refused = role == SocketRole::Local && leg.connect_error() == Some(ConnectError::Refused);
-        let (mark, is_open) = (if is_refused { LegMark::MayBeRefused } else { LegMark::Ambiguous }, leg.is_open());
+        // The source's proxy closes the true parent of a refused connect at once, which shows its failure.
+        let is_refused = leg.connect_error() == Some(ConnectError::Refused);
+        let is_failing =
+            if role == SocketRole::Local { is_refused } else { client.established_at.is_none() && !is_refused };
+        let (mark, is_open) = (if is_failing { LegMark::MayHaveFailed } else { LegMark::Ambiguous }, leg.is_open());
         let found = self.find_possible_parents((key, client), mark, predictor);
         let is_orphan = found.legs.is_empty() && !found.is_doubtful;
         let unexplained = if is_orphan || found.is_guess { self.find_unexplained(client) } else { SmallVec::new() };

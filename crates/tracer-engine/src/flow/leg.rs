@@ -43,8 +43,9 @@ pub struct Leg {
     /// Whether this leg's parent or children are uncertain. For example, if a proxy opens a leg that has two possible
     /// parents, all three legs are ambiguous.
     pub ambiguous: bool,
-    /// Whether the application refused a connection of its proxy, and this leg is one of its possible parents.
-    pub may_be_refused: bool,
+    /// Whether this leg is one of the possible parents of a connect that went wrong: one that the application refused
+    /// to its proxy, or one of the source's proxy that got no answer.
+    pub may_have_failed: bool,
     /// Whether a proxy accepted this leg and later opened a connection for which no parent was found. That connection
     /// may be a child of this leg. So even if this leg has no known children, the proxy may have forwarded it.
     pub unexplained: bool,
@@ -419,6 +420,16 @@ impl<'a> FlowView<'a> {
     /// Returns whether a connection that a proxy opens for this flow can still be seen, and be matched with it.
     pub fn can_follow_proxies(&self) -> bool {
         self.events_lost == 0 && !self.is_ambiguous() && !self.is_adopted() && !self.may_lack_sockets()
+    }
+
+    /// Returns whether the application may have refused this flow to its proxy.
+    pub fn may_be_refused(&self) -> bool {
+        self.legs().any(|leg| leg.may_have_failed && leg.role(Side::Server) != Some(SocketRole::Capture))
+    }
+
+    /// Returns whether a connect of the source's proxy that got no answer may be for this flow.
+    pub fn may_hang_upstream(&self) -> bool {
+        self.root.may_have_failed && self.is_captured() && !self.root.has_server_payload()
     }
 
     /// Returns whether a SYN of the flow is unanswered.

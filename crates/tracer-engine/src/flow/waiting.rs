@@ -62,7 +62,7 @@ pub(super) enum LegMark {
     Clear,
     Unexplained,
     Ambiguous,
-    MayBeRefused,
+    MayHaveFailed,
 }
 
 /// The result of a search.
@@ -90,11 +90,11 @@ impl ProxyQueue {
 }
 
 impl LegMark {
-    const ALL: [Self; 4] = [Self::Clear, Self::Unexplained, Self::Ambiguous, Self::MayBeRefused];
+    const ALL: [Self; 4] = [Self::Clear, Self::Unexplained, Self::Ambiguous, Self::MayHaveFailed];
 
     fn of(leg: &Leg) -> Self {
         match leg {
-            Leg { may_be_refused: true, .. } => Self::MayBeRefused,
+            Leg { may_have_failed: true, .. } => Self::MayHaveFailed,
             Leg { ambiguous: true, .. } => Self::Ambiguous,
             Leg { unexplained: true, .. } => Self::Unexplained,
             _ => Self::Clear,
@@ -275,7 +275,7 @@ impl FlowTable {
         let Some(leg) = self.leg_mut(key) else { return };
         leg.unexplained |= mark == LegMark::Unexplained;
         leg.ambiguous |= mark >= LegMark::Ambiguous;
-        leg.may_be_refused |= mark == LegMark::MayBeRefused;
+        leg.may_have_failed |= mark == LegMark::MayHaveFailed;
         self.waiting.note_change(key);
         self.schedule(key, deadline);
     }

@@ -200,6 +200,24 @@ fn finds_a_missing_listener_behind_a_tunnel() {
     assert!(open.contains(&Reason::AppNotListening) && open.contains(&Reason::AmbientHbone), "{open:?}");
 }
 
+#[test]
+fn a_later_call_does_not_hide_the_refusal_of_a_call_that_its_client_left() {
+    let mut lab = lab(MtlsMode::Strict);
+    let _open = open_tunnel(&mut lab);
+    lab.wire.advance(Duration::from_secs(1));
+    let mut app = connect_captured(&mut lab, CLIENT, "10.244.1.81:9999");
+    lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
+    let refused = connect_ztunnel(&mut lab, SERVER, CLIENT, endpoint("10.244.1.81:9999"));
+    lab.wire.fail(&refused, ConnectError::Refused);
+    lab.wire.close(&app, Sender::Client);
+    lab.wire.advance(Duration::from_secs(2));
+    let mut accepted = connect_ztunnel(&mut lab, SERVER, CLIENT, endpoint("10.244.1.81:9999"));
+    lab.wire.establish(&mut accepted);
+    let records = lab.records_of_all();
+    let flow = flows(&records).into_iter().find(|flow| flow.client.port == app.client.local.port).unwrap();
+    assert_eq!(flow.verdict.reason, Some(Reason::AppNotListening), "{flow:#?}");
+}
+
 /// ztunnel abandons its connect to the application: after a timeout, or at once because the client went away.
 #[test]
 fn does_not_count_an_unanswered_syn_of_ztunnel_as_refused() {

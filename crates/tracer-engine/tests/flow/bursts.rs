@@ -80,7 +80,7 @@ fn correlate(cluster: &Cluster, events: &[SocketEvent], max_loose_legs: usize) -
     while let Some((root, _)) = table.pop_due(Ktime(u64::MAX)) {
         let flow = table.view(root).expect("a flow that is due");
         let legs =
-            flow.legs().map(|leg| (leg.key(), leg.ambiguous, leg.may_be_refused, leg.unexplained && !leg.ambiguous));
+            flow.legs().map(|leg| (leg.key(), leg.ambiguous, leg.may_have_failed, leg.unexplained && !leg.ambiguous));
         flows.push(format!("{:?}", legs.collect::<Vec<_>>()));
     }
     (flows, predictor.1)

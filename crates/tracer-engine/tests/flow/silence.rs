@@ -3,7 +3,7 @@
 use crate::lab::{Cluster, Lab, endpoint, flows, run, run_with};
 use crate::wire::{Sender, payloads};
 use std::time::Duration;
-use tracer_engine::record::FlowRecord;
+use tracer_engine::record::{FlowOutcome, FlowRecord};
 use tracer_engine::socket::ConnectError;
 use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_istio::mesh::facts::MtlsMode;
@@ -255,16 +255,66 @@ fn a_client_that_gives_up_before_its_proxy_retransmits_gets_the_verdict_of_the_c
 }
 
 #[test]
+fn parallel_calls_whose_connects_hang_get_no_working_route() {
+    for (port_name, payload) in [("tcp", payloads::OTHER), ("http", payloads::http("db"))] {
+        for (client_leaves, is_answered) in [(false, false), (true, false), (false, true)] {
+            let cluster = Cluster::new(&["istio-system", "shop"]).sidecar(CLIENT, "10.244.1.10");
+            let cluster = cluster.plain("shop/db-0", "10.244.1.20");
+            let mut lab =
+                Lab::new(cluster.vip("shop/db", "10.96.0.5", &[("db-0", "10.244.1.20")], &[(port_name, 7000, 7000)]));
+            let mut apps = [(); 2].map(|()| lab.connect_captured(CLIENT, "10.96.0.5:7000"));
+            for app in &mut apps {
+                lab.wire.send(app, Sender::Client, &payload);
+            }
+            let mut upstreams =
+                [0, 1].map(|worker| lab.wire.connect(lab.proxy_process(CLIENT, worker), endpoint("10.244.1.20:7000")));
+            lab.wire.advance(Duration::from_millis(500));
+            for app in apps.iter().filter(|_| client_leaves) {
+                lab.wire.close(app, Sender::Client);
+            }
+            lab.wire.advance(Duration::from_millis(500));
+            for upstream in &upstreams {
+                lab.wire.retransmit(upstream, 1);
+            }
+            lab.wire.advance(Duration::from_secs(if is_answered { 2 } else { 9 }));
+            for (app, upstream) in apps.iter_mut().zip(&mut upstreams) {
+                if is_answered {
+                    lab.accept_at(upstream, "shop/db-0");
+                    let answer = if port_name == "http" { payloads::app_response(200) } else { payloads::OTHER };
+                    lab.wire.send(app, Sender::Server, &answer);
+                } else {
+                    lab.wire.fail(upstream, ConnectError::Abandoned);
+                    if !client_leaves {
+                        lab.wire.reset(app, Sender::Server);
+                    }
+                }
+            }
+            let records = lab.records_of(&[CLIENT]);
+            assert_eq!(flows(&records).len(), 2);
+            for FlowRecord { verdict, .. } in flows(&records) {
+                let case = format!("{port_name} {client_leaves} {is_answered}: {verdict:?}");
+                let mut reasons = verdict.candidates.iter().map(|own| own.reason).chain(verdict.reason);
+                assert_eq!(reasons.any(|reason| reason == Reason::TimedOut), !is_answered, "{case}");
+                assert_eq!(matches!(verdict.class, Class::MeshRouted | Class::OpaqueTcp), is_answered, "{case}");
+            }
+        }
+    }
+}
+
+#[test]
 fn a_silent_client_hides_no_failed_connect_of_its_proxy_and_causes_none() {
-    for (error, reason) in [(ConnectError::Refused, Reason::Refused), (ConnectError::Abandoned, Reason::NoPayload)] {
+    for (error, reason, outcome) in [
+        (ConnectError::Refused, Reason::Refused, FlowOutcome::Refused),
+        (ConnectError::Abandoned, Reason::NoPayload, FlowOutcome::Reset),
+    ] {
         let mut lab = mesh(3306, 3306);
         let app = lab.connect_captured(CLIENT, "10.96.0.5:3306");
         let upstream = lab.wire.connect(lab.proxy_process(CLIENT, 0), endpoint("10.244.1.20:3306"));
         lab.wire.reset(&app, Sender::Client);
         lab.wire.fail(&upstream, error);
         let records = run(&lab.cluster, lab.wire.events);
-        let reasons: Vec<_> = flows(&records).iter().map(|flow| flow.verdict.reason).collect();
-        assert_eq!(reasons, [Some(reason)], "{records:#?}");
+        let reasons: Vec<_> = flows(&records).iter().map(|flow| (flow.verdict.reason, flow.outcome)).collect();
+        assert_eq!(reasons, [(Some(reason), outcome)], "{records:#?}");
     }
 }
 

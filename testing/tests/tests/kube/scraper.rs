@@ -121,7 +121,7 @@ async fn finds_a_new_pod_at_an_address_that_had_none() {
     server.etcd().put(&pod_with("far", "team-3", "late", &[ipv4(150)])).await.unwrap();
     server.catch_up().await.unwrap();
     watcher.advance(Duration::from_secs(15));
-    assert_eq!(watcher.call(&[ipv4(150)]).await, [] as [IpAddr; 0], "no flow waits for a recheck");
+    assert_eq!(watcher.call(&[ipv4(150)]).await, [] as [IpAddr; 0], "a recheck leaves the owner as it is");
     let known = Delta::OnDemand(OnDemandChange::NamespaceKnown("team-3".into()));
     watcher.wait_until("the new pod", |w| w.changes.contains(&known)).await;
     assert!(watcher.index.pod_at(ipv4(150), watcher.now()).is_some());

@@ -225,6 +225,8 @@ pub struct ConfigHistory {
 /// The largest number of changes that a `ConfigHistory` keeps. This limit bounds the memory use if a controller
 /// rewrites objects all the time.
 const MAX_CHANGES: usize = 256;
+/// How long a change is kept: for its push, and for the longest wait of a flow that began before the push.
+const HISTORY_LENGTH: std::time::Duration = MAX_PUSH_DELAY.saturating_mul(3);
 
 impl ConfigHistory {
     /// Records a change that is about to be applied. Ignores the objects that mesh-tracer gets when it first lists a
@@ -238,7 +240,7 @@ impl ConfigHistory {
         if !is_configuration(kind) || !index.is_synced(kind) {
             return;
         }
-        let is_outdated = |(changed, _): &(Ktime, Delta)| at.since(*changed) > 2 * MAX_PUSH_DELAY;
+        let is_outdated = |(changed, _): &(Ktime, Delta)| at.since(*changed) > HISTORY_LENGTH;
         while self.changes.len() >= MAX_CHANGES || self.changes.front().is_some_and(is_outdated) {
             self.changes.pop_front();
         }
@@ -317,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn keeps_the_latest_changes_for_twice_the_push_delay() {
+    fn keeps_the_latest_changes_while_a_verdict_can_need_them() {
         let (mut index, mut history) = (Index::default(), ConfigHistory::default());
         index.apply(Ktime(0), &Delta::Synced(Kind::Sidecar));
         let change = Delta::Remove(Kind::Sidecar, ObjectKey { namespace: "shop".into(), name: "web".into() });
@@ -326,7 +328,7 @@ mod tests {
             history.record(&index, Ktime(at), &change);
         }
         assert!(history.changes.iter().map(|(at, _)| at.0).eq(1..=last));
-        let later = Ktime(last) + 2 * MAX_PUSH_DELAY;
+        let later = Ktime(last) + HISTORY_LENGTH;
         assert!(history.before(&mut index, later).is_none());
         history.record(&index, later, &change);
         assert!(history.changes.iter().map(|(at, _)| *at).eq([Ktime(last), later]));
