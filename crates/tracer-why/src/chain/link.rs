@@ -115,10 +115,9 @@ pub(super) fn is_fault_of_service(problem: &Problem, service: &SurveyedService) 
 
 /// Returns whether the client is known to have seen these calls fail.
 pub(crate) fn can_be_cause(problem: &Problem) -> bool {
-    let is_failure = !is_uncertain(problem) || problem.symptom.is_some();
     let is_delivered = [Symptom::WaypointBypassed, Symptom::ZtunnelBypassed].map(Symptom::code);
     problem.traffic == Traffic::App.code()
-        && is_failure
+        && !is_uncertain(problem)
         && !problem.is_hidden_by_retries()
         && problem.symptom.as_deref().is_none_or(|symptom| !is_delivered.contains(&symptom))
 }

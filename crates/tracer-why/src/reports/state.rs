@@ -228,7 +228,10 @@ pub fn may_be_other_requests(problem: &Problem) -> bool {
 
 /// Returns whether the problem's flows may just as well have worked.
 pub fn is_uncertain(problem: &Problem) -> bool {
-    problem.class == Class::Undetermined.code() && !problem.connecting && !problem.is_proxy_fault()
+    problem.class == Class::Undetermined.code()
+        && problem.symptom.is_none()
+        && !problem.connecting
+        && !problem.is_proxy_fault()
 }
 
 /// Returns whether a problem from before the time range probably still exists.
