@@ -39,7 +39,7 @@ istio:
   # The namespace of istiod, where the daemon may read all ConfigMaps. The default is each of istio-system and
   # aks-istio-system that exists. If Helm cannot read the cluster, as in `helm template`, it is istio-system.
   namespace: ""
-  # The namespaces of more control planes.
+  # The namespaces of more control planes. Without them, a `namespace` other than istio-system hides all others.
   extraNamespaces: []
   # Set this to false to create no Role in these namespaces. The daemon can then read only ConfigMaps named `istio`.
   roles: true

@@ -169,6 +169,14 @@ async fn the_chart_supports_another_namespace_and_revisions_of_istio() {
     let set = &rendered[&["DaemonSet", "tracing", "mesh-tracer"].map(str::to_owned)];
     let args = set["spec"]["template"]["spec"]["containers"][0]["args"].to_string();
     assert!(args.contains("--istio-namespace=mesh") && args.contains("--revisions=default,canary"), "{args}");
+
+    // The flag hides the control planes of all other namespaces.
+    for (extra, has_flag) in [("second", false), ("mesh", true)] {
+        let values = format!("--set 'istio.namespace=mesh,istio.extraNamespaces={{{extra}}}'");
+        let rendered = objects(server, &format!("helm template mesh-tracer chart {values}"));
+        let set = rendered[&["DaemonSet", "mesh-tracer", "mesh-tracer"].map(str::to_owned)].to_string();
+        assert_eq!(set.contains("--istio-namespace"), has_flag, "{set}");
+    }
 }
 
 #[tokio::test]
