@@ -166,7 +166,7 @@ pub struct DerivedCallImpact {
     /// The place of the evidence. It is in the earlier render if only that has the call.
     #[serde(flatten)]
     pub place: ManifestPlace,
-    /// Null for a new call.
+    /// Null for a new call, and for a lost port whose call was not simulated.
     pub before: Option<ImpactVerdict>,
     /// Null if the destination is gone.
     pub after: Option<ImpactVerdict>,

@@ -54,7 +54,7 @@ const MAX_MISTAKES: usize = 20;
 /// The reason why the files cannot be read. After such an error, the facts that were read earlier stay in use.
 #[derive(Debug, thiserror::Error)]
 pub enum FactsError {
-    #[error("cannot read facts from {place}: {error}; try --facts with a file, a directory, or - for stdin")]
+    #[error("cannot read facts from {place}: {error}; try a file, a directory, or - for stdin")]
     Unreadable { place: FactsLocation, error: io::Error },
     #[error("cannot read facts from {}: the directory has no .yaml, .yml or .json file", .0.display())]
     EmptyDirectory(PathBuf),

@@ -14,6 +14,7 @@ use anyhow::anyhow;
 use tracer_api::GuardStatus;
 use tracer_objects::{IstioInstallation, Manifests, ReadOptions};
 use tracer_program::exit::CommandError;
+use tracer_program::socket::has_no_daemon;
 use tracer_program::source::{FactsSource, api_server, own_cluster};
 use tracer_system::clock;
 
@@ -90,7 +91,8 @@ pub(super) fn run_impact(args: ImpactArgs, global: &GlobalArgs) -> Result<GuardS
         return impact_on_calls(facts, change, files, options, out);
     }
     // Manifests have no traffic, and the objects alone show much of a migration.
-    let names_daemons = nodes.all_nodes || is_remote(&nodes.kube, &source.socket, global) || source.socket.exists();
+    let names_daemons =
+        nodes.all_nodes || is_remote(&nodes.kube, &source.socket, global) || !has_no_daemon(&source.socket);
     let is_offline = ambient.is_some() && !facts.is_empty() && has_daemons && !names_daemons;
     let (facts, own_cluster) = (find_facts(facts, &nodes)?, own_cluster(&nodes.kube));
     let (connections, _pipes) = match inventory {

@@ -344,5 +344,6 @@ fn names_what_the_move_from_sidecars_loses() {
 fn a_move_without_calls_or_agents_is_not_all_clear() {
     migrate("", "--ambient shop --allow-gaps facts").assert(1, &["no-evidence"]);
     migrate("", "--calls calls --ambient shop").assert(1, &["No ztunnel of node"]);
+    migrate("", "--ambient shop --socket missing.sock").assert(3, &["missing.sock"]);
     migrate("", "--ambient shoq").assert(2, &["did you mean shop?"]);
 }

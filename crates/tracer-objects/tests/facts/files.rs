@@ -108,7 +108,7 @@ fn reports_unreadable_files() {
     let dir = TempDir::new().expect("a temporary directory");
     let missing = dir.path().join("missing.yaml");
     let expected = format!(
-        "cannot read facts from {}: No such file or directory (os error 2); try --facts with a file, a directory, or - for stdin",
+        "cannot read facts from {}: No such file or directory (os error 2); try a file, a directory, or - for stdin",
         missing.display()
     );
     assert_eq!(load_error(&missing), expected);

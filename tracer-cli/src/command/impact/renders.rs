@@ -88,13 +88,17 @@ fn write_text(
     write_rest(change.len(), MAX_OBJECTS, "more object", out)?;
     writeln!(out, "{}", if change.is_empty() { "Both renders have the same objects." } else { "" })?;
     for call @ DerivedCallImpact { effect, place, before, after, why, .. } in calls.iter().take(MAX_CALLS) {
-        let [before, after] = [(before, "new"), (after, "gone")]
-            .map(|(own, other)| own.as_ref().map_or(other.to_owned(), describe_verdict));
+        let verdicts = match [before, after].map(|own| own.as_ref().map(describe_verdict)) {
+            [None, None] => "lost".to_owned(),
+            [before, after] => {
+                format!("{} -> {}", before.as_deref().unwrap_or("new"), after.as_deref().unwrap_or("gone"))
+            }
+        };
         let (effect, why) =
             (paint(&format!("{effect:<8}"), effect_style(effect)), why.as_ref().map(|why| format!(": {why}")));
         writeln!(
             out,
-            "{effect}  {}  {before} -> {after}{}  [{}]",
+            "{effect}  {}  {verdicts}{}  [{}]",
             call.describe(),
             why.unwrap_or_default(),
             describe_place(place)
