@@ -84,7 +84,8 @@ spec:
         {{- else if ne (int $budget) 2000 }}
         - --pod-budget={{ int $budget }}
         {{- end }}
-        {{- if ne (.Values.istio.namespace | default "istio-system") "istio-system" }}
+        {{- $others := without (.Values.istio.extraNamespaces | default list) .Values.istio.namespace }}
+        {{- if and (not $others) (ne (.Values.istio.namespace | default "istio-system") "istio-system") }}
         - --istio-namespace={{ .Values.istio.namespace }}
         {{- end }}
         {{- if ne (join "," .Values.istio.revisions) "default" }}
