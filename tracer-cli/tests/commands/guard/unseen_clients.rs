@@ -204,8 +204,7 @@ fn a_rewrite_can_leave_the_admitted_paths() {
 }
 
 #[test]
-fn a_port_that_loses_its_pods_is_not_called_new() {
-    let web = service("web", "10.96.0.7");
-    let lost = ["lost: this port of the Service no longer leads to"];
-    edit(&shop(), &web, &web.replace("app: web", "app: wob")).expect(1, &lost, &["new -> gone"]);
+fn a_deleted_headless_service_is_not_called_new() {
+    let old = workload("Deployment", "web", "web") + &service("web", "None");
+    edit(&old, &service("web", "None"), "").expect(1, &["lost: the Service is gone"], &["new -> gone"]);
 }

@@ -105,7 +105,7 @@ fn follows_a_chain_over_two_nodes_to_the_policy_of_its_database() {
     let verdicts: Vec<_> = cause["path"].as_array().unwrap().iter().map(|hop| &hop["verdict"]).collect();
     assert_eq!(verdicts, ["application-error", "application-error", "authorization-denied"], "{answer:#}");
     // The route of the first hop is undetermined, but its errors are certain.
-    let states: Vec<_> = answer["problems"].as_array().unwrap().iter().map(|problem| &problem["state"]).collect();
+    let states: Vec<_> = answer["troubles"].as_array().unwrap().iter().map(|problem| &problem["state"]).collect();
     assert_eq!(states, ["failing"; 3], "{answer:#}");
     assert_eq!(cause["changes"][0]["object"]["kind"], "AuthorizationPolicy");
     assert!(answer["failed_requests"].as_u64().unwrap().abs_diff(question["failed"].as_u64().unwrap()) <= 1);
