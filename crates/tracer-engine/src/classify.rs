@@ -8,6 +8,7 @@ mod gateway;
 mod init_container;
 mod late_facts;
 mod older;
+mod onward_wait;
 mod partial_view;
 mod predictor;
 mod report;
@@ -95,14 +96,6 @@ pub enum Decision {
     Unchanged,
 }
 
-/// How long a flow waits for an expected upstream leg, even after the verdict deadline. This is a little more than the
-/// ten seconds for which a proxy tries to connect.
-const MAX_UPSTREAM_WAIT: Duration = Duration::from_secs(12);
-
-/// The same for a flow that its client has left, or whose upstream leg may have gone unmatched. It waits only for a
-/// SYN's second retransmission, which comes within three seconds. The kernel may hide the first one.
-const SHORT_UPSTREAM_WAIT: Duration = Duration::from_millis(3500);
-
 /// How long the kubelet usually takes to report that a pod's init containers have ended.
 const INIT_STATUS_DELAY: Duration = Duration::from_secs(3);
 
@@ -178,9 +171,8 @@ impl Classifier {
         if now < reported_at && analysis.hints.is_refused_in_init_container() {
             return Decision::Wait(Some(reported_at));
         }
-        let short_deadline = established_at + SHORT_UPSTREAM_WAIT;
-        if has_ended && now < short_deadline && analysis.may_have_left_a_connect() {
-            return Decision::Wait(Some(short_deadline));
+        if has_ended && let Some(until) = analysis.find_wait_after_end().filter(|until| now < *until) {
+            return Decision::Wait(Some(until));
         }
         if has_ended || is_settled || analysis.evidence.contains(&Evidence::Silent) {
             return Decision::Report(analysis.classification(&remaining));
@@ -192,18 +184,10 @@ impl Classifier {
         if is_silent(flow) && self.config.first_bytes && now < stalled_at && remaining.iter().any(can_stall) {
             return Decision::Wait(Some(stalled_at));
         }
-        let upstream_deadline = established_at + MAX_UPSTREAM_WAIT;
-        if now < upstream_deadline && (flow.may_have_dropped_local_leg() || flow.may_hang_upstream()) {
-            return Decision::Wait(Some(upstream_deadline));
-        }
-        // An unexplained flow makes later calls ambiguous while it waits.
-        let upstream_deadline = if flow.root.unexplained { short_deadline } else { upstream_deadline };
-        let may_have_sent = flow.root.has_client_payload() || !self.config.first_bytes;
-        let awaits_upstream = || {
-            flow.can_follow_proxies() && remaining.iter().any(|own| lacks_upstream(flow, own.outcome, may_have_sent))
-        };
-        if now < upstream_deadline && awaits_upstream() {
-            return Decision::Wait(Some(upstream_deadline));
+        if let Some(until) =
+            analysis.find_wait_while_open(&remaining, self.config.first_bytes).filter(|until| now < *until)
+        {
+            return Decision::Wait(Some(until));
         }
         if now < deadline {
             return Decision::Wait(Some(deadline));
@@ -316,7 +300,7 @@ impl Classifier {
         if flow.may_be_refused() {
             hints.add_possible_refusal();
         }
-        if flow.may_hang_upstream() {
+        if onward_wait::may_time_out(flow, now) {
             hints.add_possible_timeout();
         }
         // If the first payloads were not read, the byte counts still show which side sent data. The probes never read
@@ -383,22 +367,6 @@ impl FlowAnalysis<'_, '_> {
             lasting.narrow(&mut remaining);
         }
         remaining
-    }
-
-    /// Returns whether the client of an ended flow may have given up while its proxy was connecting. Such a connect has
-    /// no event before its first retransmission.
-    fn may_have_left_a_connect(&self) -> bool {
-        let flow = self.flow;
-        let needs_upstream = |outcome: &Outcome| lacks_upstream(flow, outcome, false);
-        flow.is_captured()
-            && flow.upstream.is_empty()
-            && !flow.root.has_server_payload()
-            && flow.can_follow_proxies()
-            && !self
-                .evidence
-                .iter()
-                .any(|piece| matches!(piece, Evidence::EndedUnanswered { .. } | Evidence::Tunnelled(_)))
-            && (flow.root.has_client_payload() || self.outcomes.iter().any(|own| own.iter().any(needs_upstream)))
     }
 
     fn is_decided(&self) -> bool {
@@ -576,20 +544,6 @@ fn is_from_this_node(client: IpAddr) -> bool {
 fn is_behind_ztunnel(index: &Index, accepted: &LegSocket) -> bool {
     let pod = index.pod_at(accepted.socket.local.ip, accepted.started_at);
     pod.is_some_and(|pod| matches!(*pod.enrolment, Enrolment::Ambient(AmbientCapture { inbound: true, .. })))
-}
-
-/// Returns whether this outcome requires an upstream leg that is missing so far. Only a TCP filter chain requires
-/// such a leg: there, the proxy opens an upstream connection for each connection that it accepts. A proxy that sniffs
-/// the protocol connects only after the client's first bytes.
-fn lacks_upstream(flow: &FlowView<'_>, outcome: &Outcome, may_have_sent: bool) -> bool {
-    let path = &outcome.path;
-    let can_connect = !path.source_sniffs || may_have_sent;
-    flow.is_captured()
-        && flow.upstream.is_empty()
-        && path.captured
-        && !path.http_chain
-        && path.hop.is_some()
-        && can_connect
 }
 
 fn is_silent(flow: &FlowView<'_>) -> bool {

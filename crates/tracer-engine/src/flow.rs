@@ -13,6 +13,7 @@ mod sharded_map;
 mod shed;
 mod shifted_user;
 mod socket_view;
+mod timeouts;
 mod tproxy;
 mod tunnels;
 mod update;
@@ -209,6 +210,7 @@ impl FlowTable {
             return None;
         }
         self.tunnels.update(event);
+        self.note_timeout(event);
         match self.sockets.get(&event.socket.cookie).copied() {
             Some(SocketState::Leg(key, side)) => self.update_socket(key, side, event, predictor),
             Some(SocketState::Reported(index)) => self.end_reported(index, event).map(FlowChange::Ended),

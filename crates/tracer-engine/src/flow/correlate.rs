@@ -9,6 +9,7 @@
 use super::leg::{FirstBytes, Leg, LegKey, LegSocket, Side};
 use super::role::{self, SocketRole};
 use super::sharded_map::{KeyedHasher, ShardedMap};
+use super::timeouts::is_timeout;
 use super::tunnels::AttemptEnd;
 use super::waiting::{LegMark, ProxyQueue};
 use super::{FlowTable, MAX_CONNECT_TIME, RoutePredictor, SocketState};
@@ -53,6 +54,8 @@ pub(super) struct ProxyNetns {
     pub(super) uid: u32,
     /// The proxy's cgroup, if it has accepted a connection in the mode TPROXY.
     pub(super) tproxy_cgroup: Option<CgroupId>,
+    /// The last time at which a connect in the pod timed out, or had hung for long.
+    pub(super) timed_out_at: Ktime,
     /// The pod's addresses, one of each family.
     ips: SmallVec<[IpAddr; 2]>,
     /// The number of open flows to each address that the application called through this proxy. A flow counts only
@@ -393,10 +396,12 @@ impl FlowTable {
         let (owner, role, started_at) = (client.socket.owner, client.role, client.started_at);
         self.file_waiting(ProxyQueue::new(owner.netns, role), predictor);
         let Some((leg, client)) = self.leg(key).and_then(|leg| Some((leg, leg.client.as_ref()?))) else { return };
-        // The source's proxy closes the true parent of a refused connect at once, which shows its failure.
-        let is_refused = leg.connect_error() == Some(ConnectError::Refused);
-        let is_failing =
-            if role == SocketRole::Local { is_refused } else { client.established_at.is_none() && !is_refused };
+        // If a connect of the source's proxy fails at once, the close of its true parent shows the failure.
+        let is_failing = match client.failure {
+            failure if role == SocketRole::Local => failure.is_some_and(|own| own.error == ConnectError::Refused),
+            Some(failure) => is_timeout(failure.error, failure.at.since(started_at)),
+            None => leg.is_unanswered(),
+        };
         let (mark, is_open) = (if is_failing { LegMark::MayHaveFailed } else { LegMark::Ambiguous }, leg.is_open());
         let found = self.find_possible_parents((key, client), mark, predictor);
         let is_orphan = found.legs.is_empty() && !found.is_doubtful;

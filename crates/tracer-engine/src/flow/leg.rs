@@ -1,12 +1,14 @@
 //! Legs and flows as the kernel showed them. A leg is one TCP connection with its two sockets. A flow is the
 //! application's leg, with the legs that proxies opened for it.
 
+use super::correlate::ProxyNetns;
 use super::drops::{ConnectionDrops, DropTable};
 use super::role::{self, ProxyLookalike, SocketRole};
 use super::shed::ShedNamespaces;
 use super::tunnels::TunnelTable;
 use super::{FlowTable, MAX_WAIT_FOR_FACTS};
 use crate::socket::{Close, ConnectError, Handshake, History, Payload, Reset, Socket};
+use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use std::net::IpAddr;
 use tracer_istio::net::{Ktime, NetNs};
@@ -137,6 +139,7 @@ pub struct FlowView<'a> {
     pub tunnels: &'a TunnelTable,
     pub(super) shed: &'a ShedNamespaces,
     drops: &'a DropTable,
+    proxies: &'a FxHashMap<NetNs, ProxyNetns>,
 }
 
 impl LegKey {
@@ -272,6 +275,12 @@ impl Leg {
             || self.had_payload_of(Side::Server)
     }
 
+    /// Returns whether the server sent more than the SETTINGS with which an HTTP/2 proxy greets its client.
+    pub fn has_answer(&self) -> bool {
+        let first = self.first_from_server().map(|first| &first.payload);
+        self.has_server_payload() && !matches!(first, Some(Payload::Http2Response { status: None }))
+    }
+
     fn had_payload_of(&self, sender: Side) -> bool {
         let history = |side| self.socket(side)?.history;
         history(sender).is_some_and(|own| own.has_sent) || history(sender.other()).is_some_and(|own| own.has_received)
@@ -355,6 +364,7 @@ impl<'a> FlowView<'a> {
             tunnels: &table.tunnels,
             shed: &table.shed,
             drops: &table.drops,
+            proxies: &table.proxies,
         };
         if !table.drops.is_empty() {
             let mut dropped = SmallVec::new();
@@ -419,7 +429,12 @@ impl<'a> FlowView<'a> {
 
     /// Returns whether a connection that a proxy opens for this flow can still be seen, and be matched with it.
     pub fn can_follow_proxies(&self) -> bool {
-        self.events_lost == 0 && !self.is_ambiguous() && !self.is_adopted() && !self.may_lack_sockets()
+        self.sees_proxies() && !self.is_ambiguous()
+    }
+
+    /// Returns whether a connection that a proxy opens for this flow can still be seen.
+    pub fn sees_proxies(&self) -> bool {
+        self.events_lost == 0 && !self.is_adopted() && !self.may_lack_sockets()
     }
 
     /// Returns whether the application may have refused this flow to its proxy.
@@ -429,7 +444,13 @@ impl<'a> FlowView<'a> {
 
     /// Returns whether a connect of the source's proxy that got no answer may be for this flow.
     pub fn may_hang_upstream(&self) -> bool {
-        self.root.may_have_failed && self.is_captured() && !self.root.has_server_payload()
+        self.root.may_have_failed && self.is_captured() && !self.root.has_answer()
+    }
+
+    /// Returns whether a connect in the client's pod has timed out, or has hung for long, since this flow began.
+    pub fn has_proxy_timed_out(&self) -> bool {
+        let proxy = self.root.client.as_ref().and_then(|client| self.proxies.get(&client.socket.owner.netns));
+        proxy.is_none_or(|proxy| proxy.timed_out_at >= self.root.started_at())
     }
 
     /// Returns whether a SYN of the flow is unanswered.

@@ -4,11 +4,11 @@ use crate::lab::{Cluster, Lab, endpoint, flows, run, run_with};
 use crate::wire::{Sender, payloads};
 use std::time::Duration;
 use tracer_engine::record::{FlowOutcome, FlowRecord};
-use tracer_engine::socket::ConnectError;
+use tracer_engine::socket::{ConnectError, Payload};
 use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_istio::mesh::facts::MtlsMode;
 use tracer_istio::net::Ktime;
-use tracer_istio::verdict::{CandidateReason, Cause, Class, Reason};
+use tracer_istio::verdict::{CandidateReason, Cause, Class, Reason, Verdict};
 
 const CLIENT: &str = "shop/cart-0";
 
@@ -254,48 +254,69 @@ fn a_client_that_gives_up_before_its_proxy_retransmits_gets_the_verdict_of_the_c
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum SlowConnect {
+    TimesOut,
+    OutlastsTheWait,
+    Works,
+}
+
+/// Makes two calls at once. The proxy's connect for the second loses its SYN, and so does the first if `both_hang`.
+fn call_in_parallel(port_name: &'static str, both_hang: bool, client_leaves: bool, slow: SlowConnect) -> Verdict {
+    let cluster = Cluster::new(&["istio-system", "shop"]).sidecar(CLIENT, "10.244.1.10");
+    let cluster = cluster.plain("shop/db-0", "10.244.1.20");
+    let mut lab = Lab::new(cluster.vip("shop/db", "10.96.0.5", &[("db-0", "10.244.1.20")], &[(port_name, 7000, 7000)]));
+    let mut apps = [(); 2].map(|()| lab.connect_captured(CLIENT, "10.96.0.5:7000"));
+    for app in &mut apps {
+        match port_name {
+            "tcp" => lab.wire.send(app, Sender::Client, &payloads::OTHER),
+            "http" => lab.wire.send(app, Sender::Client, &payloads::http("db")),
+            _ => {
+                lab.wire.send(app, Sender::Client, &payloads::http2("db"));
+                lab.wire.send(app, Sender::Server, &Payload::Http2Response { status: None });
+            }
+        }
+    }
+    let mut upstreams =
+        [0, 1].map(|worker| lab.wire.connect(lab.proxy_process(CLIENT, worker), endpoint("10.244.1.20:7000")));
+    let (working, hanging) = upstreams.split_at_mut(usize::from(!both_hang));
+    for upstream in working {
+        lab.accept_at(upstream, "shop/db-0");
+    }
+    lab.wire.advance(Duration::from_millis(500));
+    if client_leaves {
+        lab.wire.close(&apps[1], Sender::Client);
+    }
+    let retransmissions = if slow == SlowConnect::Works { &[500][..] } else { &[500, 2000, 4000] };
+    for (count, pause) in (1..).zip(retransmissions) {
+        lab.wire.advance(Duration::from_millis(*pause));
+        for upstream in &*hanging {
+            lab.wire.retransmit(upstream, count);
+        }
+    }
+    for upstream in hanging {
+        match slow {
+            SlowConnect::Works => lab.accept_at(upstream, "shop/db-0"),
+            SlowConnect::TimesOut => lab.wire.fail(upstream, ConnectError::Abandoned),
+            SlowConnect::OutlastsTheWait => {}
+        }
+    }
+    let records = lab.records_of(&[CLIENT]);
+    assert_eq!(flows(&records).len(), 2, "{records:#?}");
+    flows(&records).into_iter().find(|flow| flow.client.port == apps[1].client.local.port).unwrap().verdict.clone()
+}
+
 #[test]
-fn parallel_calls_whose_connects_hang_get_no_working_route() {
-    for (port_name, payload) in [("tcp", payloads::OTHER), ("http", payloads::http("db"))] {
-        for (client_leaves, is_answered) in [(false, false), (true, false), (false, true)] {
-            let cluster = Cluster::new(&["istio-system", "shop"]).sidecar(CLIENT, "10.244.1.10");
-            let cluster = cluster.plain("shop/db-0", "10.244.1.20");
-            let mut lab =
-                Lab::new(cluster.vip("shop/db", "10.96.0.5", &[("db-0", "10.244.1.20")], &[(port_name, 7000, 7000)]));
-            let mut apps = [(); 2].map(|()| lab.connect_captured(CLIENT, "10.96.0.5:7000"));
-            for app in &mut apps {
-                lab.wire.send(app, Sender::Client, &payload);
-            }
-            let mut upstreams =
-                [0, 1].map(|worker| lab.wire.connect(lab.proxy_process(CLIENT, worker), endpoint("10.244.1.20:7000")));
-            lab.wire.advance(Duration::from_millis(500));
-            for app in apps.iter().filter(|_| client_leaves) {
-                lab.wire.close(app, Sender::Client);
-            }
-            lab.wire.advance(Duration::from_millis(500));
-            for upstream in &upstreams {
-                lab.wire.retransmit(upstream, 1);
-            }
-            lab.wire.advance(Duration::from_secs(if is_answered { 2 } else { 9 }));
-            for (app, upstream) in apps.iter_mut().zip(&mut upstreams) {
-                if is_answered {
-                    lab.accept_at(upstream, "shop/db-0");
-                    let answer = if port_name == "http" { payloads::app_response(200) } else { payloads::OTHER };
-                    lab.wire.send(app, Sender::Server, &answer);
-                } else {
-                    lab.wire.fail(upstream, ConnectError::Abandoned);
-                    if !client_leaves {
-                        lab.wire.reset(app, Sender::Server);
-                    }
-                }
-            }
-            let records = lab.records_of(&[CLIENT]);
-            assert_eq!(flows(&records).len(), 2);
-            for FlowRecord { verdict, .. } in flows(&records) {
-                let case = format!("{port_name} {client_leaves} {is_answered}: {verdict:?}");
+fn parallel_calls_get_a_working_route_only_if_no_connect_times_out() {
+    for port_name in ["tcp", "http", "grpc"] {
+        for (both_hang, client_leaves) in [(true, false), (true, true), (false, false), (false, true)] {
+            for slow in [SlowConnect::TimesOut, SlowConnect::OutlastsTheWait, SlowConnect::Works] {
+                let verdict = call_in_parallel(port_name, both_hang, client_leaves, slow);
+                let case = format!("{port_name} {both_hang} {client_leaves} {slow:?}: {verdict:?}");
                 let mut reasons = verdict.candidates.iter().map(|own| own.reason).chain(verdict.reason);
-                assert_eq!(reasons.any(|reason| reason == Reason::TimedOut), !is_answered, "{case}");
-                assert_eq!(matches!(verdict.class, Class::MeshRouted | Class::OpaqueTcp), is_answered, "{case}");
+                let works = slow == SlowConnect::Works;
+                assert_eq!(reasons.any(|reason| reason == Reason::TimedOut), !works, "{case}");
+                assert_eq!(matches!(verdict.class, Class::MeshRouted | Class::OpaqueTcp), works, "{case}");
             }
         }
     }

@@ -1,0 +1,71 @@
+//! How long a flow waits for a connection that a proxy opens for it. A connect that hangs has no event before its first
+//! retransmission, and the kernel may hide that one.
+
+use super::FlowAnalysis;
+use super::candidates::Candidates;
+use crate::evidence::{Evidence, was_closed_by_client};
+use crate::flow::FlowView;
+use std::time::Duration;
+use tracer_istio::net::Ktime;
+use tracer_istio::walk::outcome::Outcome;
+
+/// The usual wait, even after the verdict deadline. This is a little more than the ten seconds for which a proxy tries to
+/// connect.
+const LONG_WAIT: Duration = Duration::from_secs(12);
+
+/// The wait for a SYN's second retransmission, which comes within three seconds.
+const SHORT_WAIT: Duration = Duration::from_millis(3500);
+
+/// Returns whether a connect of the source's proxy that timed out, or still may, can be for this ambiguous flow.
+pub(super) fn may_time_out(flow: &FlowView<'_>, now: Ktime) -> bool {
+    flow.may_hang_upstream() && (now < established_at(flow) + LONG_WAIT || flow.has_proxy_timed_out())
+}
+
+impl FlowAnalysis<'_, '_> {
+    /// Returns until when an ended flow waits, because its client may have given up while its proxy was connecting.
+    pub(super) fn find_wait_after_end(&self) -> Option<Ktime> {
+        let flow = self.flow;
+        let needs_upstream = |outcome: &Outcome| lacks_upstream(flow, outcome, false);
+        let may_have_left_a_connect = flow.is_captured()
+            && flow.upstream.is_empty()
+            && !flow.root.has_answer()
+            && flow.sees_proxies()
+            && flow.primary_socket().is_some_and(|socket| was_closed_by_client(flow.root, socket))
+            // A later call could hide the end of a call in a tunnel.
+            && !self.evidence.iter().any(|piece| matches!(piece, Evidence::Tunnelled(_)))
+            && (flow.root.has_client_payload() || self.outcomes.iter().any(|own| own.iter().any(needs_upstream)));
+        may_have_left_a_connect
+            .then(|| established_at(flow) + if flow.may_hang_upstream() { LONG_WAIT } else { SHORT_WAIT })
+    }
+
+    /// Returns until when an open flow waits. `first_bytes` is set if the probes read payloads.
+    pub(super) fn find_wait_while_open(&self, remaining: &Candidates<'_>, first_bytes: bool) -> Option<Ktime> {
+        let flow = self.flow;
+        if flow.may_have_dropped_local_leg() || flow.may_hang_upstream() {
+            return Some(established_at(flow) + LONG_WAIT);
+        }
+        let may_have_sent = flow.root.has_client_payload() || !first_bytes;
+        let awaits_upstream =
+            flow.can_follow_proxies() && remaining.iter().any(|own| lacks_upstream(flow, own.outcome, may_have_sent));
+        // The upstream leg of an unexplained flow may have gone unmatched, and its wait makes later calls ambiguous.
+        awaits_upstream.then(|| established_at(flow) + if flow.root.unexplained { SHORT_WAIT } else { LONG_WAIT })
+    }
+}
+
+fn established_at(flow: &FlowView<'_>) -> Ktime {
+    flow.established_at().unwrap_or(flow.root.started_at())
+}
+
+/// Returns whether this outcome requires an upstream leg that is missing so far. Only a TCP filter chain requires
+/// such a leg: there, the proxy opens an upstream connection for each connection that it accepts. A proxy that sniffs
+/// the protocol connects only after the client's first bytes.
+fn lacks_upstream(flow: &FlowView<'_>, outcome: &Outcome, may_have_sent: bool) -> bool {
+    let path = &outcome.path;
+    let can_connect = !path.source_sniffs || may_have_sent;
+    flow.is_captured()
+        && flow.upstream.is_empty()
+        && path.captured
+        && !path.http_chain
+        && path.hop.is_some()
+        && can_connect
+}

@@ -1,0 +1,29 @@
+//! The connects that time out in a pod with a proxy. They decide whether an ambiguous flow may have timed out too.
+
+use super::FlowTable;
+use crate::socket::{ConnectError, SocketChange, SocketEvent};
+use std::time::Duration;
+
+/// A connect that is given up sooner has not timed out: its client has left, as a check of a port does.
+const MIN_CONNECT_TIMEOUT: Duration = Duration::from_millis(50);
+/// A connect that hangs for this long has lost more than a single SYN.
+const LONG_CONNECT: Duration = Duration::from_secs(5);
+
+impl FlowTable {
+    /// Remembers a connect that times out, also one that belongs to no known flow.
+    pub(super) fn note_timeout(&mut self, event: &SocketEvent) {
+        let has_timed_out = match event.change {
+            SocketChange::ConnectFailed { since, error, .. } => is_timeout(error, event.at.since(since)),
+            SocketChange::SynRetransmitted { since, .. } => event.at.since(since) >= LONG_CONNECT,
+            _ => false,
+        };
+        if has_timed_out && let Some(proxy) = self.proxies.get_mut(&event.socket.owner.netns) {
+            proxy.timed_out_at = proxy.timed_out_at.max(event.at);
+        }
+    }
+}
+
+/// Returns whether a connect that failed after this time got no answer from its server.
+pub(super) fn is_timeout(error: ConnectError, waited: Duration) -> bool {
+    error == ConnectError::TimedOut || error != ConnectError::Refused && waited >= MIN_CONNECT_TIMEOUT
+}
