@@ -174,7 +174,7 @@ impl Classifier {
         if has_ended && let Some(until) = analysis.find_wait_after_end().filter(|until| now < *until) {
             return Decision::Wait(Some(until));
         }
-        if has_ended || is_settled || analysis.evidence.contains(&Evidence::Silent) {
+        if has_ended || is_settled || analysis.evidence.contains(&Evidence::Silent) && !flow.may_hang_upstream() {
             return Decision::Report(analysis.classification(&remaining));
         }
         let can_stall = |candidate: &CandidateOutcome<'_>| candidate.reason() == Reason::ServerFirstStall;

@@ -18,7 +18,8 @@ const SHORT_WAIT: Duration = Duration::from_millis(3500);
 
 /// Returns whether a connect of the source's proxy that timed out, or still may, can be for this ambiguous flow.
 pub(super) fn may_time_out(flow: &FlowView<'_>, now: Ktime) -> bool {
-    flow.may_hang_upstream() && (now < established_at(flow) + LONG_WAIT || flow.has_proxy_timed_out())
+    flow.may_hang_upstream()
+        && (now < established_at(flow) + LONG_WAIT || flow.has_proxy_timed_out() || !flow.sees_proxies())
 }
 
 impl FlowAnalysis<'_, '_> {

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 /// A connect that is given up sooner has not timed out: its client has left, as a check of a port does.
 const MIN_CONNECT_TIMEOUT: Duration = Duration::from_millis(50);
+/// A little less than the time after which a SYN is first sent again.
+const FIRST_RETRANSMISSION: Duration = Duration::from_millis(900);
 /// A connect that hangs for this long has lost more than a single SYN.
 const LONG_CONNECT: Duration = Duration::from_secs(5);
 
@@ -23,7 +25,11 @@ impl FlowTable {
     }
 }
 
-/// Returns whether a connect that failed after this time got no answer from its server.
+/// Returns whether a connect that failed after this time got no answer to its first SYN.
 pub(super) fn is_timeout(error: ConnectError, waited: Duration) -> bool {
-    error == ConnectError::TimedOut || error != ConnectError::Refused && waited >= MIN_CONNECT_TIMEOUT
+    match error {
+        ConnectError::TimedOut => true,
+        ConnectError::Refused => waited >= FIRST_RETRANSMISSION,
+        _ => waited >= MIN_CONNECT_TIMEOUT,
+    }
 }

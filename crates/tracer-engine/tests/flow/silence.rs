@@ -254,10 +254,12 @@ fn a_client_that_gives_up_before_its_proxy_retransmits_gets_the_verdict_of_the_c
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Debug)]
+#[derive(Clone, Copy, PartialEq, PartialOrd, Debug)]
 enum SlowConnect {
     TimesOut,
     OutlastsTheWait,
+    IsRefusedLate,
+    EndsInLostEvents,
     Works,
 }
 
@@ -287,7 +289,7 @@ fn call_in_parallel(port_name: &'static str, both_hang: bool, client_leaves: boo
     if client_leaves {
         lab.wire.close(&apps[1], Sender::Client);
     }
-    let retransmissions = if slow == SlowConnect::Works { &[500][..] } else { &[500, 2000, 4000] };
+    let retransmissions = if slow >= SlowConnect::IsRefusedLate { &[500][..] } else { &[500, 2000, 4000] };
     for (count, pause) in (1..).zip(retransmissions) {
         lab.wire.advance(Duration::from_millis(*pause));
         for upstream in &*hanging {
@@ -298,19 +300,38 @@ fn call_in_parallel(port_name: &'static str, both_hang: bool, client_leaves: boo
         match slow {
             SlowConnect::Works => lab.accept_at(upstream, "shop/db-0"),
             SlowConnect::TimesOut => lab.wire.fail(upstream, ConnectError::Abandoned),
-            SlowConnect::OutlastsTheWait => {}
+            SlowConnect::IsRefusedLate => lab.wire.fail(upstream, ConnectError::Refused),
+            SlowConnect::OutlastsTheWait | SlowConnect::EndsInLostEvents => {}
         }
     }
-    let records = lab.records_of(&[CLIENT]);
+    let facts = lab.cluster.deltas().into_iter().map(|delta| Input::Facts { at: Ktime(1), delta });
+    let at_source = lab.wire.events.iter().filter(|event| event.socket.owner.netns == apps[0].client.owner.netns);
+    let lost = Input::Lost { at: lab.wire.now, count: (slow == SlowConnect::EndsInLostEvents).into() };
+    let end = [lost, Input::Tick(lab.wire.now + Duration::from_mins(1))];
+    let (mut engine, mut records) = (Engine::new(EngineConfig::default()), Vec::new());
+    for input in facts.chain(at_source.cloned().map(Input::Socket)).chain(end) {
+        engine.handle(input, &mut |record| records.push(record));
+    }
     assert_eq!(flows(&records).len(), 2, "{records:#?}");
-    flows(&records).into_iter().find(|flow| flow.client.port == apps[1].client.local.port).unwrap().verdict.clone()
+    flows(&records)
+        .into_iter()
+        .find(|flow| flow.client.port == apps[1].client.local.port)
+        .expect("a flow")
+        .verdict
+        .clone()
 }
 
 #[test]
 fn parallel_calls_get_a_working_route_only_if_no_connect_times_out() {
     for port_name in ["tcp", "http", "grpc"] {
         for (both_hang, client_leaves) in [(true, false), (true, true), (false, false), (false, true)] {
-            for slow in [SlowConnect::TimesOut, SlowConnect::OutlastsTheWait, SlowConnect::Works] {
+            for slow in [
+                SlowConnect::TimesOut,
+                SlowConnect::OutlastsTheWait,
+                SlowConnect::IsRefusedLate,
+                SlowConnect::EndsInLostEvents,
+                SlowConnect::Works,
+            ] {
                 let verdict = call_in_parallel(port_name, both_hang, client_leaves, slow);
                 let case = format!("{port_name} {both_hang} {client_leaves} {slow:?}: {verdict:?}");
                 let mut reasons = verdict.candidates.iter().map(|own| own.reason).chain(verdict.reason);
@@ -320,6 +341,29 @@ fn parallel_calls_get_a_working_route_only_if_no_connect_times_out() {
             }
         }
     }
+}
+
+#[test]
+fn one_lost_syn_casts_no_doubt_on_an_idle_pool() {
+    let cluster = Cluster::new(&["istio-system", "shop"]).sidecar(CLIENT, "10.244.1.10");
+    let cluster = cluster.plain("shop/db-0", "10.244.1.20");
+    let mut lab = Lab::new(cluster.vip("shop/db", "10.96.0.5", &[("db-0", "10.244.1.20")], &[("tcp", 7000, 7000)]));
+    for (count, loses_syn) in [(2, true), (1, false)] {
+        for _ in 0..count {
+            lab.connect_captured(CLIENT, "10.96.0.5:7000");
+        }
+        for worker in 0..count {
+            let mut upstream = lab.wire.connect(lab.proxy_process(CLIENT, worker), endpoint("10.244.1.20:7000"));
+            if loses_syn && worker == 1 {
+                lab.wire.advance(Duration::from_secs(1));
+                lab.wire.retransmit(&upstream, 1);
+            }
+            lab.accept_at(&mut upstream, "shop/db-0");
+        }
+        lab.wire.advance(Duration::from_secs(3));
+    }
+    let classes: Vec<_> = flows(&lab.records_of(&[CLIENT])).iter().map(|flow| flow.verdict.class).collect();
+    assert_eq!(classes, [Class::OpaqueTcp; 3]);
 }
 
 #[test]
