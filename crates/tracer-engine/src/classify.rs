@@ -171,7 +171,7 @@ impl Classifier {
         if now < reported_at && analysis.hints.is_refused_in_init_container() {
             return Decision::Wait(Some(reported_at));
         }
-        if has_ended && let Some(until) = analysis.find_wait_after_end().filter(|until| now < *until) {
+        if has_ended && let Some(until) = analysis.find_wait_after_end(&remaining).filter(|until| now < *until) {
             return Decision::Wait(Some(until));
         }
         if has_ended || is_settled || analysis.evidence.contains(&Evidence::Silent) && !flow.may_hang_upstream() {

@@ -7,6 +7,7 @@ use crate::evidence::{Evidence, was_closed_by_client};
 use crate::flow::FlowView;
 use std::time::Duration;
 use tracer_istio::net::Ktime;
+use tracer_istio::verdict::Class;
 use tracer_istio::walk::outcome::Outcome;
 
 /// The usual wait, even after the verdict deadline. This is a little more than the ten seconds for which a proxy tries to
@@ -24,8 +25,12 @@ pub(super) fn may_time_out(flow: &FlowView<'_>, now: Ktime) -> bool {
 
 impl FlowAnalysis<'_, '_> {
     /// Returns until when an ended flow waits, because its client may have given up while its proxy was connecting.
-    pub(super) fn find_wait_after_end(&self) -> Option<Ktime> {
+    /// A call that is rejected either way does not wait.
+    pub(super) fn find_wait_after_end(&self, remaining: &Candidates<'_>) -> Option<Ktime> {
         let flow = self.flow;
+        if !remaining.is_empty() && remaining.iter().all(|own| own.reason().class() == Class::Rejected) {
+            return None;
+        }
         let needs_upstream = |outcome: &Outcome| lacks_upstream(flow, outcome, false);
         let may_have_left_a_connect = flow.is_captured()
             && flow.upstream.is_empty()
