@@ -239,13 +239,14 @@ fn list_addresses(mesh: &IstioMesh<'_>) -> Result<Addresses> {
     Ok(pods)
 }
 
-/// Makes the calls. Each client makes all its calls in one `kubectl exec`.
+/// Makes the calls. Each client makes all its calls in one `kubectl exec`. Of a call that is listed several times, the
+/// first failure is returned, or else the last answer.
 fn make_calls(
     mesh: &IstioMesh<'_>,
     calls: &[&ExpectedCall],
     pods: &Addresses,
 ) -> Result<HashMap<String, ClientAnswer>> {
-    let mut answers = HashMap::new();
+    let mut answers: HashMap<String, ClientAnswer> = HashMap::new();
     let mut clients: Vec<&str> = calls.iter().map(|call| &*call.from).collect();
     clients.sort_unstable();
     clients.dedup();
@@ -268,7 +269,9 @@ fn make_calls(
             let reply: Value =
                 serde_json::from_str(line).with_context(|| format!("unexpected output of {client}: {line}"))?;
             let text = |key: &str| reply[key].as_str().unwrap_or_default().to_owned();
-            answers.insert(text("id"), ClientAnswer { got: text("got"), local: text("local") });
+            if answers.get(&text("id")).is_none_or(|earlier| is_success(&earlier.got)) {
+                answers.insert(text("id"), ClientAnswer { got: text("got"), local: text("local") });
+            }
         }
     }
     Ok(answers)

@@ -22,6 +22,9 @@ const MAX_POLLS: u32 = 40;
 /// The drain time of a proxy (Envoy's `--drain-time-s`). After a change of its configuration, a proxy drains its old
 /// connections: within this time, it closes those that were open before the change.
 const REPLACEMENT_SECONDS: f64 = 45.0;
+/// How often a client repeats its calls in one `kubectl exec`, which takes seconds to start on a busy machine. A proxy
+/// has a pool for each worker and endpoint, and each pool must be used during a drain.
+const REPEATS: usize = 8;
 
 /// Makes the mesh PERMISSIVE, and then applies the policies that `impact --strict` proposes. Returns the number of
 /// calls that work both before and after the policies are applied. Returns `Ok(Err(message))` if some calls failed, or
@@ -53,11 +56,12 @@ pub(super) fn check_strict_plan(
     //
     // The second `call_during` applies the policies and counts failures. The policies start another drain, but no
     // connection is idle this time, because the clients call without a pause.
-    call_during(mesh, &working, addresses, || {
+    let repeated = working.repeat(REPEATS);
+    call_during(mesh, &repeated, addresses, || {
         wait_for_replacement();
         Ok(())
     })?;
-    let failed = call_during(mesh, &working, addresses, || {
+    let failed = call_during(mesh, &repeated, addresses, || {
         // Each call opens a new connection, so the test keeps the clients' pods.
         for command in commands.iter().filter(|command| !command.starts_with("kubectl rollout restart ")) {
             mesh.kubectl.paste(command).with_context(|| format!("cannot apply a proposed policy: {command}"))?;
@@ -102,8 +106,8 @@ pub(super) fn call_during(
 /// Makes the calls once. Returns a description of each failed call, with its line in the access log.
 fn find_failed(mesh: &IstioMesh<'_>, calls: &[&ExpectedCall], addresses: &Addresses) -> Result<Vec<String>> {
     let answers = make_calls(mesh, calls, addresses)?;
-    let mut failed = Vec::new();
-    for call in calls {
+    let (mut failed, mut seen) = (Vec::new(), BTreeSet::new());
+    for call in calls.iter().filter(|call| seen.insert(&call.id)) {
         let answer = answers.get(&call.id).with_context(|| format!("the client has no result for {}", call.id))?;
         if !is_success(&answer.got) {
             let log = find_access_log(mesh, call, answer, addresses)?;
