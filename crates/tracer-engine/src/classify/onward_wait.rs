@@ -20,7 +20,7 @@ const SHORT_WAIT: Duration = Duration::from_millis(3500);
 /// Returns whether a connect of the source's proxy that timed out, or still may, can be for this ambiguous flow.
 pub(super) fn may_time_out(flow: &FlowView<'_>, now: Ktime) -> bool {
     flow.may_hang_upstream()
-        && (now < established_at(flow) + LONG_WAIT || flow.has_proxy_timed_out() || !flow.sees_proxies())
+        && (now < wait_start(flow) + LONG_WAIT || flow.has_proxy_timed_out() || !flow.sees_proxies())
 }
 
 impl FlowAnalysis<'_, '_> {
@@ -41,25 +41,27 @@ impl FlowAnalysis<'_, '_> {
             && !self.evidence.iter().any(|piece| matches!(piece, Evidence::Tunnelled(_)))
             && (flow.root.has_client_payload() || self.outcomes.iter().any(|own| own.iter().any(needs_upstream)));
         may_have_left_a_connect
-            .then(|| established_at(flow) + if flow.may_hang_upstream() { LONG_WAIT } else { SHORT_WAIT })
+            .then(|| wait_start(flow) + if flow.may_hang_upstream() { LONG_WAIT } else { SHORT_WAIT })
     }
 
     /// Returns until when an open flow waits. `first_bytes` is set if the probes read payloads.
     pub(super) fn find_wait_while_open(&self, remaining: &Candidates<'_>, first_bytes: bool) -> Option<Ktime> {
         let flow = self.flow;
         if flow.may_have_dropped_local_leg() || flow.may_hang_upstream() {
-            return Some(established_at(flow) + LONG_WAIT);
+            return Some(wait_start(flow) + LONG_WAIT);
         }
         let may_have_sent = flow.root.has_client_payload() || !first_bytes;
         let awaits_upstream =
             flow.can_follow_proxies() && remaining.iter().any(|own| lacks_upstream(flow, own.outcome, may_have_sent));
         // The upstream leg of an unexplained flow may have gone unmatched, and its wait makes later calls ambiguous.
-        awaits_upstream.then(|| established_at(flow) + if flow.root.unexplained { SHORT_WAIT } else { LONG_WAIT })
+        awaits_upstream.then(|| wait_start(flow) + if flow.root.unexplained { SHORT_WAIT } else { LONG_WAIT })
     }
 }
 
-fn established_at(flow: &FlowView<'_>) -> Ktime {
-    flow.established_at().unwrap_or(flow.root.started_at())
+/// Returns the latest event that can make a proxy connect: the handshake of a leg, or the client's first payload.
+fn wait_start(flow: &FlowView<'_>) -> Ktime {
+    let first_payload_at = flow.root.first_from_client().map(|first| first.at);
+    flow.established_at().max(first_payload_at).unwrap_or(flow.root.started_at())
 }
 
 /// Returns whether this outcome requires an upstream leg that is missing so far. Only a TCP filter chain requires

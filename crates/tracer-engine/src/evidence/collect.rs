@@ -348,7 +348,10 @@ fn add_silence<'a>(flow: &FlowView<'a>, context: CollectContext, evidence: &mut 
             // A client that resets its connection at once makes its proxy give up a connect that would have worked. After
             // any other failed connect, the client may have waited for the server's greeting.
             let is_failure = |piece: &Evidence<'_>| matches!(piece, Evidence::ConnectFailed { .. });
-            if flow.hop().is_some_and(is_cut_short) {
+            if flow
+                .hop()
+                .is_some_and(|hop| hop.connect_error() == Some(ConnectError::Abandoned) && !hop.has_timed_out())
+            {
                 evidence.retain(|piece| !is_failure(piece));
             }
             if !evidence.iter().any(is_failure) {
@@ -357,12 +360,6 @@ fn add_silence<'a>(flow: &FlowView<'a>, context: CollectContext, evidence: &mut 
         }
         _ => {}
     }
-}
-
-/// Returns whether the client of this leg gave up its connect before the first retransmission.
-fn is_cut_short(leg: &Leg) -> bool {
-    leg.connect_error() == Some(ConnectError::Abandoned)
-        && leg.client.as_ref().is_some_and(|client| client.retransmits == 0)
 }
 
 /// Returns whether the client closed the connection, by a FIN or a reset.

@@ -9,7 +9,6 @@
 use super::leg::{FirstBytes, Leg, LegKey, LegSocket, Side};
 use super::role::{self, SocketRole};
 use super::sharded_map::{KeyedHasher, ShardedMap};
-use super::timeouts::is_timeout;
 use super::tunnels::AttemptEnd;
 use super::waiting::{LegMark, ProxyQueue};
 use super::{FlowTable, MAX_CONNECT_TIME, RoutePredictor, SocketState};
@@ -397,10 +396,9 @@ impl FlowTable {
         self.file_waiting(ProxyQueue::new(owner.netns, role), predictor);
         let Some((leg, client)) = self.leg(key).and_then(|leg| Some((leg, leg.client.as_ref()?))) else { return };
         // If a connect of the source's proxy fails at once, the close of its true parent shows the failure.
-        let is_failing = match client.failure {
-            failure if role == SocketRole::Local => failure.is_some_and(|own| own.error == ConnectError::Refused),
-            Some(failure) => is_timeout(failure.error, failure.at.since(started_at)),
-            None => leg.is_unanswered(),
+        let is_failing = match role {
+            SocketRole::Local => leg.connect_error() == Some(ConnectError::Refused),
+            _ => leg.has_timed_out() || leg.is_unanswered(),
         };
         let (mark, is_open) = (if is_failing { LegMark::MayHaveFailed } else { LegMark::Ambiguous }, leg.is_open());
         let found = self.find_possible_parents((key, client), mark, predictor);

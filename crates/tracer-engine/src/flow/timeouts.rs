@@ -1,6 +1,6 @@
 //! The connects that time out in a pod with a proxy. They decide whether an ambiguous flow may have timed out too.
 
-use super::FlowTable;
+use super::{FlowTable, Leg};
 use crate::socket::{ConnectError, SocketChange, SocketEvent};
 use std::time::Duration;
 
@@ -25,8 +25,16 @@ impl FlowTable {
     }
 }
 
+impl Leg {
+    /// Returns whether the connect has failed, and its first SYN got no answer.
+    pub fn has_timed_out(&self) -> bool {
+        let failure = self.client.as_ref().and_then(|client| client.failure);
+        failure.is_some_and(|own| is_timeout(own.error, own.at.since(self.started_at())))
+    }
+}
+
 /// Returns whether a connect that failed after this time got no answer to its first SYN.
-pub(super) fn is_timeout(error: ConnectError, waited: Duration) -> bool {
+fn is_timeout(error: ConnectError, waited: Duration) -> bool {
     match error {
         ConnectError::TimedOut => true,
         ConnectError::Refused => waited >= FIRST_RETRANSMISSION,

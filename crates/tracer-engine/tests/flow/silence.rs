@@ -19,6 +19,13 @@ fn mesh(port: u16, target_port: u16) -> Lab {
     Lab::new(cluster.vip("shop/db", "10.96.0.5", &[("db-0", "10.244.1.20")], &[("db", port, target_port)]))
 }
 
+/// Returns a mesh with a Service on port 7000 whose pod has no sidecar.
+fn plain_server(port_name: &'static str) -> Lab {
+    let cluster =
+        Cluster::new(&["istio-system", "shop"]).sidecar(CLIENT, "10.244.1.10").plain("shop/db-0", "10.244.1.20");
+    Lab::new(cluster.vip("shop/db", "10.96.0.5", &[("db-0", "10.244.1.20")], &[(port_name, 7000, 7000)]))
+}
+
 /// Returns the record of a silent connection that its client closes after this many seconds.
 fn stay_silent(mut lab: Lab, port: u16, seconds: u64) -> FlowRecord {
     let app = lab.connect_captured(CLIENT, &format!("10.96.0.5:{port}"));
@@ -186,10 +193,7 @@ fn trap_31_a_call_waits_for_a_proxys_connect_that_shows_late() {
     for (first_bytes, port_name) in [(true, "db"), (true, "tcp"), (false, "db"), (false, "tcp")] {
         let cases = [(1, false, false), (7, false, false), (3, false, true), (3, true, false), (3, true, true)];
         for (first_seen, is_answered, has_own_connection) in cases {
-            let cluster = Cluster::new(&["istio-system", "shop"]).sidecar(CLIENT, "10.244.1.10");
-            let cluster = cluster.plain("shop/db-0", "10.244.1.20");
-            let mut lab =
-                Lab::new(cluster.vip("shop/db", "10.96.0.5", &[("db-0", "10.244.1.20")], &[(port_name, 7000, 7000)]));
+            let mut lab = plain_server(port_name);
             let mut app = lab.connect_captured(CLIENT, "10.96.0.5:7000");
             if first_bytes {
                 lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
@@ -225,10 +229,7 @@ fn a_client_that_gives_up_before_its_proxy_retransmits_gets_the_verdict_of_the_c
     let (http, other) = (Some(payloads::http("db")), Some(payloads::OTHER));
     for (port_name, payload) in [("db", &other), ("tcp", &other), ("tcp", &None), ("http", &http), ("db", &http)] {
         for (first_seen, is_answered) in [(1000, false), (3000, false), (1000, true)] {
-            let cluster = Cluster::new(&["istio-system", "shop"]).sidecar(CLIENT, "10.244.1.10");
-            let cluster = cluster.plain("shop/db-0", "10.244.1.20");
-            let mut lab =
-                Lab::new(cluster.vip("shop/db", "10.96.0.5", &[("db-0", "10.244.1.20")], &[(port_name, 7000, 7000)]));
+            let mut lab = plain_server(port_name);
             let mut app = lab.connect_captured(CLIENT, "10.96.0.5:7000");
             if let Some(payload) = payload {
                 lab.wire.send(&mut app, Sender::Client, payload);
@@ -254,6 +255,39 @@ fn a_client_that_gives_up_before_its_proxy_retransmits_gets_the_verdict_of_the_c
     }
 }
 
+#[test]
+fn the_wait_for_a_proxys_connect_counts_from_late_first_bytes() {
+    let (http, other) = (payloads::http("db"), payloads::OTHER);
+    let cases =
+        [("db", &other, 4, true), ("db", &other, 10, true), ("db", &other, 10, false), ("http", &http, 1, true)];
+    for (port_name, payload, pause, client_leaves) in cases {
+        for is_answered in [false, true] {
+            let mut lab = plain_server(port_name);
+            let mut app = lab.connect_captured(CLIENT, "10.96.0.5:7000");
+            lab.wire.advance(Duration::from_secs(pause));
+            lab.wire.send(&mut app, Sender::Client, payload);
+            let mut upstream = lab.wire.connect(lab.proxy_process(CLIENT, 0), endpoint("10.244.1.20:7000"));
+            lab.wire.advance(Duration::from_millis(500));
+            if client_leaves {
+                lab.wire.close(&app, Sender::Client);
+            }
+            lab.wire.advance(Duration::from_millis(2500));
+            lab.wire.retransmit(&upstream, 2);
+            if is_answered {
+                lab.accept_at(&mut upstream, "shop/db-0");
+            } else {
+                lab.wire.advance(Duration::from_secs(7));
+                lab.wire.fail(&upstream, ConnectError::Abandoned);
+            }
+            let records = run(&lab.cluster, lab.wire.events);
+            let case = format!("{port_name} {pause} {client_leaves} {is_answered}: {records:#?}");
+            let [flow] = flows(&records)[..] else { panic!("not one flow: {case}") };
+            assert_eq!(flow.verdict.reason == Some(Reason::TimedOut), !is_answered, "{case}");
+            assert_eq!(matches!(flow.verdict.class, Class::MeshRouted | Class::OpaqueTcp), is_answered, "{case}");
+        }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, PartialOrd, Debug)]
 enum SlowConnect {
     TimesOut,
@@ -265,9 +299,7 @@ enum SlowConnect {
 
 /// Makes two calls at once. The proxy's connect for the second loses its SYN, and so does the first if `both_hang`.
 fn call_in_parallel(port_name: &'static str, both_hang: bool, client_leaves: bool, slow: SlowConnect) -> Verdict {
-    let cluster = Cluster::new(&["istio-system", "shop"]).sidecar(CLIENT, "10.244.1.10");
-    let cluster = cluster.plain("shop/db-0", "10.244.1.20");
-    let mut lab = Lab::new(cluster.vip("shop/db", "10.96.0.5", &[("db-0", "10.244.1.20")], &[(port_name, 7000, 7000)]));
+    let mut lab = plain_server(port_name);
     let mut apps = [(); 2].map(|()| lab.connect_captured(CLIENT, "10.96.0.5:7000"));
     for app in &mut apps {
         match port_name {
@@ -345,9 +377,7 @@ fn parallel_calls_get_a_working_route_only_if_no_connect_times_out() {
 
 #[test]
 fn one_lost_syn_casts_no_doubt_on_an_idle_pool() {
-    let cluster = Cluster::new(&["istio-system", "shop"]).sidecar(CLIENT, "10.244.1.10");
-    let cluster = cluster.plain("shop/db-0", "10.244.1.20");
-    let mut lab = Lab::new(cluster.vip("shop/db", "10.96.0.5", &[("db-0", "10.244.1.20")], &[("tcp", 7000, 7000)]));
+    let mut lab = plain_server("tcp");
     for (count, loses_syn) in [(2, true), (1, false)] {
         for _ in 0..count {
             lab.connect_captured(CLIENT, "10.96.0.5:7000");
@@ -368,13 +398,16 @@ fn one_lost_syn_casts_no_doubt_on_an_idle_pool() {
 
 #[test]
 fn a_silent_client_hides_no_failed_connect_of_its_proxy_and_causes_none() {
-    for (error, reason, outcome) in [
-        (ConnectError::Refused, Reason::Refused, FlowOutcome::Refused),
-        (ConnectError::Abandoned, Reason::NoPayload, FlowOutcome::Reset),
+    for (millis, error, reason, outcome) in [
+        (0, ConnectError::Refused, Reason::Refused, FlowOutcome::Refused),
+        (0, ConnectError::Abandoned, Reason::NoPayload, FlowOutcome::Reset),
+        (40, ConnectError::Abandoned, Reason::NoPayload, FlowOutcome::Reset),
+        (400, ConnectError::Abandoned, Reason::TimedOut, FlowOutcome::TimedOut),
     ] {
         let mut lab = mesh(3306, 3306);
         let app = lab.connect_captured(CLIENT, "10.96.0.5:3306");
         let upstream = lab.wire.connect(lab.proxy_process(CLIENT, 0), endpoint("10.244.1.20:3306"));
+        lab.wire.advance(Duration::from_millis(millis));
         lab.wire.reset(&app, Sender::Client);
         lab.wire.fail(&upstream, error);
         let records = run(&lab.cluster, lab.wire.events);
