@@ -10,7 +10,7 @@ use std::collections::HashMap;
 use std::io::Write;
 use std::process::Stdio;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use tracer_harness::processes::pause;
 use tracer_harness::tally::Tally;
@@ -265,7 +265,11 @@ fn make_calls(
         }
         drop(input);
         let output = exec.wait_with_output().context("cannot read the output of kubectl")?;
-        for line in String::from_utf8_lossy(&output.stdout).lines() {
+        let lines = String::from_utf8_lossy(&output.stdout);
+        let (made, listed) = (lines.lines().count(), calls.iter().filter(|call| call.from == client).count());
+        // The results of earlier repeats would hide the missing ones.
+        ensure!(made == 0 || made == listed, "{client} made only {made} of {listed} calls");
+        for line in lines.lines() {
             let reply: Value =
                 serde_json::from_str(line).with_context(|| format!("unexpected output of {client}: {line}"))?;
             let text = |key: &str| reply[key].as_str().unwrap_or_default().to_owned();
