@@ -28,7 +28,12 @@ impl FlowAnalysis<'_, '_> {
     /// A call that is rejected either way does not wait.
     pub(super) fn find_wait_after_end(&self, remaining: &Candidates<'_>) -> Option<Ktime> {
         let flow = self.flow;
-        if !remaining.is_empty() && remaining.iter().all(|own| own.reason().class() == Class::Rejected) {
+        // The missing upstream leg has ruled out the working routes that need one, and that leg may still come.
+        let may_work = |own: &Outcome| {
+            own.reason.class() != Class::Rejected && lacks_upstream(flow, own, flow.root.has_client_payload())
+        };
+        let is_rejected = !remaining.is_empty() && remaining.iter().all(|own| own.reason().class() == Class::Rejected);
+        if is_rejected && !self.outcomes.iter().any(|own| own.iter().any(may_work)) {
             return None;
         }
         let needs_upstream = |outcome: &Outcome| lacks_upstream(flow, outcome, false);

@@ -28,8 +28,10 @@ impl FlowTable {
 impl Leg {
     /// Returns whether the connect has failed, and its first SYN got no answer.
     pub fn has_timed_out(&self) -> bool {
-        let failure = self.client.as_ref().and_then(|client| client.failure);
-        failure.is_some_and(|own| is_timeout(own.error, own.at.since(self.started_at())))
+        let Some(client) = &self.client else { return false };
+        client
+            .failure
+            .is_some_and(|own| client.retransmits > 0 || is_timeout(own.error, own.at.since(client.started_at)))
     }
 }
 

@@ -1,12 +1,12 @@
 //! Connections without any payload: a stall, or an unused connection of a pool.
 
-use crate::lab::{Cluster, Lab, endpoint, flows, run, run_with};
+use crate::lab::{Cluster, Lab, endpoint, flows, key, run, run_with};
 use crate::wire::{Sender, payloads};
 use std::time::Duration;
 use tracer_engine::record::{FlowOutcome, FlowRecord};
-use tracer_engine::socket::{ConnectError, Payload};
+use tracer_engine::socket::{ConnectError, Payload, Reset, SocketChange};
 use tracer_engine::{Engine, EngineConfig, Input};
-use tracer_istio::mesh::facts::MtlsMode;
+use tracer_istio::mesh::facts::{Fact, L4Route, MtlsMode, RouteDestination, Timestamp, VirtualService};
 use tracer_istio::net::Ktime;
 use tracer_istio::verdict::{CandidateReason, Cause, Class, Reason, Verdict};
 
@@ -286,6 +286,92 @@ fn the_wait_for_a_proxys_connect_counts_from_late_first_bytes() {
             assert_eq!(matches!(flow.verdict.class, Class::MeshRouted | Class::OpaqueTcp), is_answered, "{case}");
         }
     }
+}
+
+#[test]
+fn a_broken_arm_of_a_split_is_blamed_only_if_the_proxy_does_not_connect() {
+    for port_name in ["tcp", "db"] {
+        for (connects, reason) in [(true, Reason::TimedOut), (false, Reason::NoHealthyUpstream)] {
+            let cluster = plain_server(port_name).cluster;
+            let mut lab = Lab::new(cluster.vip("shop/empty", "10.96.0.6", &[], &[(port_name, 7000, 7000)]));
+            let arm = |host: &str| RouteDestination { host: host.into(), port: None, subset: None, weight: 50 };
+            lab.cluster.facts.push(Fact::VirtualService(VirtualService {
+                key: key("shop/db"),
+                created: Timestamp(0),
+                hosts: vec!["db".into()],
+                gateways: Vec::new(),
+                export_to: None,
+                http: Vec::new(),
+                tls: Vec::new(),
+                tcp: vec![L4Route { matches: Vec::new(), route: vec![arm("db"), arm("empty")] }],
+                manager: None,
+            }));
+            let mut app = lab.connect_captured(CLIENT, "10.96.0.5:7000");
+            lab.wire.send(&mut app, Sender::Client, &payloads::OTHER);
+            let upstream =
+                connects.then(|| lab.wire.connect(lab.proxy_process(CLIENT, 0), endpoint("10.244.1.20:7000")));
+            lab.wire.advance(Duration::from_millis(500));
+            lab.wire.close(&app, Sender::Client);
+            if let Some(upstream) = upstream {
+                lab.wire.advance(Duration::from_millis(500));
+                lab.wire.retransmit(&upstream, 1);
+                lab.wire.advance(Duration::from_secs(9));
+                lab.wire.fail(&upstream, ConnectError::Abandoned);
+            }
+            let records = run(&lab.cluster, lab.wire.events);
+            let reasons: Vec<_> = flows(&records).iter().map(|flow| flow.verdict.reason).collect();
+            assert_eq!(reasons, [Some(reason)], "{port_name} {connects}");
+        }
+    }
+}
+
+#[test]
+fn parallel_silent_clients_that_leave_hide_no_timeout_and_invent_none() {
+    for times_out in [true, false] {
+        let mut lab = plain_server("tcp");
+        let apps = [(); 2].map(|()| lab.connect_captured(CLIENT, "10.96.0.5:7000"));
+        let mut upstreams =
+            [0, 1].map(|worker| lab.wire.connect(lab.proxy_process(CLIENT, worker), endpoint("10.244.1.20:7000")));
+        lab.wire.advance(Duration::from_secs(1));
+        for upstream in &mut upstreams {
+            lab.wire.retransmit(upstream, 1);
+            if !times_out {
+                lab.accept_at(upstream, "shop/db-0");
+            }
+        }
+        lab.wire.advance(Duration::from_millis(500));
+        for app in &apps {
+            lab.wire.close(app, Sender::Client);
+        }
+        lab.wire.advance(Duration::from_millis(8500));
+        for upstream in upstreams.iter().filter(|_| times_out) {
+            lab.wire.fail(upstream, ConnectError::Abandoned);
+        }
+        let records = lab.records_of(&[CLIENT]);
+        let names_timeout = |flow: &&FlowRecord| {
+            let mut reasons = flow.verdict.candidates.iter().map(|own| own.reason).chain(flow.verdict.reason);
+            reasons.any(|reason| reason == Reason::TimedOut)
+        };
+        assert_eq!(flows(&records).iter().map(names_timeout).collect::<Vec<_>>(), [times_out; 2], "{records:#?}");
+    }
+}
+
+#[test]
+fn a_reset_after_the_close_of_a_silent_client_suggests_no_timeout() {
+    let mut lab = plain_server("tcp");
+    let [app, _] = [(); 2].map(|()| lab.connect_captured(CLIENT, "10.96.0.5:7000"));
+    for worker in [0, 1] {
+        lab.connect_upstream_by(CLIENT, "10.244.1.20:7000", "shop/db-0", worker);
+    }
+    lab.wire.close(&app, Sender::Client);
+    for event in &mut lab.wire.events {
+        if let SocketChange::Closed(close) = &mut event.change {
+            close.reset = Some(if event.socket.local == app.client.local { Reset::Received } else { Reset::Sent });
+        }
+    }
+    let records = lab.records_of(&[CLIENT]);
+    let flow = flows(&records).into_iter().find(|flow| flow.client.port == app.client.local.port).unwrap();
+    assert_eq!((flow.verdict.reason, flow.legs_ambiguous), (Some(Reason::NoPayload), true), "{flow:#?}");
 }
 
 #[derive(Clone, Copy, PartialEq, PartialOrd, Debug)]
