@@ -287,6 +287,11 @@ impl Classifier {
             let end = tunnelled::find_end(index, flow, &outcomes, as_of, false);
             evidence.extend(end.filter(|end| *end == TunnelledEnd::Refused).map(Evidence::Tunnelled));
         }
+        let may_time_out = onward_wait::may_time_out(flow, now);
+        // A silent client may have waited for a greeting while its proxy's connect hung.
+        if may_time_out && onward_wait::connects_without_payload(flow, &outcomes) {
+            evidence.retain(|piece| *piece != Evidence::NoPayload);
+        }
         let destination = flow.root.client.as_ref().map(|client| client.socket.remote.ip);
         let mut hints = DeviationHints::new(index, &evidence, destination, as_of);
         if let Some(client) = flow.root.client.as_ref().filter(|client| client.failure.is_some())
@@ -300,7 +305,7 @@ impl Classifier {
         if flow.may_be_refused() {
             hints.add_possible_refusal();
         }
-        if onward_wait::may_time_out(flow, now) {
+        if may_time_out {
             hints.add_possible_timeout();
         }
         // If the first payloads were not read, the byte counts still show which side sent data. The probes never read

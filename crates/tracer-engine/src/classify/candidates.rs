@@ -207,11 +207,7 @@ impl DeviationHints {
                     hints.connect_failures.push(reason);
                 }
                 Evidence::NoUpstream { by_ztunnel: true } => hints.used_open_tunnel = true,
-                // The client closed first, so a later reset suggests no failed connect.
-                Evidence::NoPayload => {
-                    hints.no_payload = true;
-                    hints.connect_failures.clear();
-                }
+                Evidence::NoPayload => hints.no_payload = true,
                 Evidence::AppMeshTls { .. } => hints.app_mtls = true,
                 _ => {}
             }

@@ -5,6 +5,7 @@ use super::FlowAnalysis;
 use super::candidates::Candidates;
 use crate::evidence::{Evidence, was_closed_by_client};
 use crate::flow::FlowView;
+use std::sync::Arc;
 use std::time::Duration;
 use tracer_istio::net::Ktime;
 use tracer_istio::verdict::Class;
@@ -23,6 +24,11 @@ pub(super) fn may_time_out(flow: &FlowView<'_>, now: Ktime) -> bool {
         && (now < wait_start(flow) + LONG_WAIT || flow.has_proxy_timed_out() || !flow.sees_proxies())
 }
 
+/// Returns whether the source's proxy may owe this flow an upstream leg even if the client sends nothing.
+pub(super) fn connects_without_payload(flow: &FlowView<'_>, outcomes: &[Arc<[Outcome]>]) -> bool {
+    outcomes.iter().flat_map(|own| own.iter()).any(|outcome| lacks_upstream(flow, outcome, false))
+}
+
 impl FlowAnalysis<'_, '_> {
     /// Returns until when an ended flow waits, because its client may have given up while its proxy was connecting.
     /// A call that is rejected either way does not wait.
@@ -36,7 +42,6 @@ impl FlowAnalysis<'_, '_> {
         if is_rejected && !self.outcomes.iter().any(|own| own.iter().any(may_work)) {
             return None;
         }
-        let needs_upstream = |outcome: &Outcome| lacks_upstream(flow, outcome, false);
         let may_have_left_a_connect = flow.is_captured()
             && flow.upstream.is_empty()
             && !flow.root.has_answer()
@@ -44,7 +49,7 @@ impl FlowAnalysis<'_, '_> {
             && flow.primary_socket().is_some_and(|socket| was_closed_by_client(flow.root, socket))
             // A later call could hide the end of a call in a tunnel.
             && !self.evidence.iter().any(|piece| matches!(piece, Evidence::Tunnelled(_)))
-            && (flow.root.has_client_payload() || self.outcomes.iter().any(|own| own.iter().any(needs_upstream)));
+            && (flow.root.has_client_payload() || connects_without_payload(flow, &self.outcomes));
         may_have_left_a_connect
             .then(|| wait_start(flow) + if flow.may_hang_upstream() { LONG_WAIT } else { SHORT_WAIT })
     }

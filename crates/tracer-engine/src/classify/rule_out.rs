@@ -62,10 +62,7 @@ pub(super) fn rules_out(evidence: &Evidence<'_>, candidate: &CandidateOutcome<'_
             path.hop.as_ref().is_none_or(|hop| hop.begins != HopBytes::Hbone)
                 && candidate.outcome.reason != Reason::StalePodIp
         }
-        // A silent client may have waited for a greeting while its proxy's connect hung.
-        Evidence::NoPayload => {
-            !matches!(candidate.deviation, Deviation::NoPayload | Deviation::ConnectFailed(Reason::TimedOut))
-        }
+        Evidence::NoPayload => candidate.deviation != Deviation::NoPayload,
         Evidence::AppMeshTls { continued } => by_app_mesh_tls(continued, candidate),
         // These kinds of evidence rule out nothing. The simulation has already used them as inputs, or they show
         // nothing about the route.

@@ -357,6 +357,22 @@ fn parallel_silent_clients_that_leave_hide_no_timeout_and_invent_none() {
 }
 
 #[test]
+fn a_lost_syn_casts_no_doubt_on_a_spare_http_connection() {
+    let mut lab = plain_server("http");
+    let [mut used, spare] = [(); 2].map(|()| lab.connect_captured(CLIENT, "10.96.0.5:7000"));
+    lab.wire.send(&mut used, Sender::Client, &payloads::http("db"));
+    let mut upstream = lab.wire.connect(lab.proxy_process(CLIENT, 0), endpoint("10.244.1.20:7000"));
+    lab.wire.advance(Duration::from_secs(1));
+    lab.wire.retransmit(&upstream, 1);
+    lab.accept_at(&mut upstream, "shop/db-0");
+    lab.wire.advance(Duration::from_millis(500));
+    lab.wire.close(&spare, Sender::Client);
+    let records = lab.records_of(&[CLIENT]);
+    let flow = flows(&records).into_iter().find(|flow| flow.client.port == spare.client.local.port).unwrap();
+    assert_eq!(flow.verdict.reason, Some(Reason::NoPayload), "{flow:#?}");
+}
+
+#[test]
 fn a_reset_after_the_close_of_a_silent_client_suggests_no_timeout() {
     let mut lab = plain_server("tcp");
     let [app, _] = [(); 2].map(|()| lab.connect_captured(CLIENT, "10.96.0.5:7000"));
