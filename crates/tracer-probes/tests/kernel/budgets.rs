@@ -1,12 +1,14 @@
 //! Tests that a container past its budget is counted exactly, and that no other one loses an event.
+//!
+//! A flood must be faster than the limit that it tests: over 10 calls a second, or over 120 if they fail.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tracer_common::budget::{Budget, MAX_OWNERS};
 use tracer_engine::socket::{KernelEvent, ShedCounts, SocketChange, SocketEvent};
-use tracer_probes::ProbeConfig;
+use tracer_probes::{EventKind, ProbeConfig};
 use tracer_system::clock;
 
 use crate::harness::{Namespace, Trace, assert_conserved, sh};
@@ -173,18 +175,26 @@ async fn a_quiet_connection_reports_its_later_error_and_its_cut_answer() {
     assert_eq!(count(&trace.events, is_cut), 1, "{}", trace.list());
 }
 
-/// Nothing reads the ring during the flood, as if the daemon had no CPU.
+/// Nothing reads the ring during the flood, as if the daemon had no CPU. Even then a container gets ten connections a
+/// second, which fill the last 3/16 of this ring in eight seconds. So the flood ends three seconds after shedding begins.
 #[tokio::test]
 async fn a_backlog_sheds_the_busy_container_before_anything_is_lost() {
     let (busy, mut trace) =
         trace_with(44, ProbeConfig { ring_bytes: 512 << 10, pod_budget: None, ..ProbeConfig::default() });
     let other = add_namespace(44);
-    call(&busy, (44, 1), 1000, OK);
+    let (mut calls, mut first_shed) = (0, None);
+    while calls < 1000 && first_shed.is_none_or(|at: Instant| at.elapsed() < Duration::from_secs(3)) {
+        call(&busy, (44, 1), 10, OK);
+        calls += 10;
+        if trace.probes.read_counts().expect("counts").of(EventKind::Shed).emitted > 0 {
+            first_shed.get_or_insert_with(Instant::now);
+        }
+    }
     call(&other, (44, 1), 5, UNAVAILABLE);
     trace.drain();
     let (counted, _) = finish(&mut trace, &busy);
     let described = count(&trace.events, is_connect);
-    assert!(counted.connects > 0 && described + counted.connects == 1000, "{described} {counted:?}");
+    assert!(counted.connects > 0 && described + counted.connects == calls, "{described} {counted:?}");
     assert_eq!(trace.events.len() as u64, 8 * described);
     assert_eq!(errors(&trace.events_elsewhere).len(), 5);
 }
