@@ -130,6 +130,10 @@ pub struct Problem {
     /// The number of failed tries that the client's proxy repeated. They are part of `count` only if `hidden_by_retries`
     /// is true.
     pub retried: u64,
+    /// Whether `count` may be too high, because only the server's node has reported a part of it, which can be tries.
+    /// If it has reported all, `hidden_by_retries` is null instead.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_count_tries: bool,
     pub class: Code,
     pub reason: Option<Code>,
     pub cause: Option<Code>,

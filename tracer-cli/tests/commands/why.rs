@@ -594,7 +594,11 @@ fn lists_the_limitations_of_a_daemon() {
         ("behind_seconds", json!(9), "events-lost the daemon is 9s behind the kernel"),
         ("untracked_sockets", json!(4), "sockets-untracked 4 sockets"),
         ("hooks", hook(false, 0), "hook-off hook kfree_skb is off: no BTF"),
-        ("hooks", hook(true, 2), "hook-off the kernel skipped hook kfree_skb 2 times"),
+        (
+            "hooks",
+            hook(true, 2),
+            "hook-off the kernel skipped hook kfree_skb 2 times since the daemon started; each time",
+        ),
         ("hooks", json!([]), "dns-lookups DNS was not read on node n1"),
         ("facts", facts(true, Some("403: ask for the role")), "facts Pod: failing, last contact 1m15s ago: 403"),
         ("facts", facts(false, None), "facts Pod: initial sync not complete"),
@@ -611,12 +615,15 @@ fn lists_the_limitations_of_a_daemon() {
 #[test]
 fn the_state_of_a_daemon_is_a_gap_only_if_it_can_hide_a_failure_in_the_range() {
     let dns = &status()["hooks"][0];
-    let skipped = |last: Value| json!([dns, {"name": "kfree_skb", "required": false, "attached": true, "missed": 1, "last_missed": last}]);
+    let hook = |name: &str, attached: bool, last: Value| json!([dns, {"name": name, "required": false, "attached": attached, "missed": 1, "last_missed": last}]);
+    let skipped = |last| hook("tcp_retransmit_skb", true, last);
     let withheld = |kind: &str| json!([{"kind": kind, "objects": 0, "synced": false, "age_seconds": 9, "state": "withheld", "malformed": 0}]);
     for (key, value, conclusion) in [
         ("hooks", skipped(json!(time(0))), "clear"),
         ("hooks", skipped(json!(time(2))), "incomplete"),
         ("hooks", skipped(Value::Null), "incomplete"),
+        ("hooks", hook("kfree_skb", true, json!(time(2))), "clear"),
+        ("hooks", hook("kfree_skb", false, Value::Null), "incomplete"),
         ("untracked_sockets", json!(4), "clear"),
         ("facts", withheld("ProxyConfig"), "clear"),
         ("facts", withheld("Pod"), "incomplete"),

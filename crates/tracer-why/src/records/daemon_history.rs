@@ -14,6 +14,10 @@ use tracer_objects::ObjectKind;
 const STARTUP: SignedDuration = SignedDuration::from_secs(10);
 /// The beginning of the names of the hooks that `--first-bytes off` turns off, beside those for DNS.
 const PAYLOAD_HOOKS: &str = "cgroup";
+/// The hook for dropped packets. A skipped run is no gap, because a pod's socket shows the failure (`docs/kernel.md#late`).
+const DROP_HOOK: &str = "kfree_skb";
+const MISSED_DROP: &str =
+    "; each time, one drop's reason or one connect from another node or from outside can be missing";
 
 /// The times from which a daemon has complete records, if a request has `ObserveRequest::since`.
 #[derive(Clone, Copy, Debug)]
@@ -131,8 +135,9 @@ pub(super) fn check_state(status: &Status, TimeRange { since, until }: TimeRange
             add(!is_chosen, GapKind::HookOff, format!("hook {name} is off: {why}"));
         } else if *missed > 0 {
             let last = last_missed.map(|time| format!(", last at {time:.0}")).unwrap_or_default();
-            let says = format!("the kernel skipped hook {name} {missed} times since the daemon started{last}");
-            add(last_missed.is_none_or(|time| time >= since), GapKind::HookOff, says);
+            let effect = if name == DROP_HOOK { MISSED_DROP } else { "" };
+            let says = format!("the kernel skipped hook {name} {missed} times since the daemon started{last}{effect}");
+            add(name != DROP_HOOK && last_missed.is_none_or(|time| time >= since), GapKind::HookOff, says);
         }
     }
     let age = status.time.duration_since(until).saturating_sub(VERDICT_DELAY).as_secs();

@@ -77,8 +77,10 @@ pub(crate) fn group_problems(
             !own.key.by_source && !report.is_confirmed && own.can_be_retried && may_have_proxy
         };
         let hidden_by_retries = (seen.is_empty() || !seen.iter().all(may_be_hidden)).then_some(seen.is_empty());
+        let sure: Vec<_> = seen.iter().copied().filter(|report| !may_be_hidden(report)).collect();
+        let may_count_tries = !sure.is_empty() && count(series, &sure) < count(series, &seen);
         let problem = to_problem(key, series, counted, &is_in_series)?;
-        let mut problem = Problem { hidden_by_retries, retried: count(series, &retried), ..problem };
+        let mut problem = Problem { hidden_by_retries, may_count_tries, retried: count(series, &retried), ..problem };
         let last_counted = find_last_counted(watch.sampled, series, counted);
         problem.tracks = find_tracks(series, counted, successes, watch.watched_since);
         problem.sampled = last_counted.is_some();

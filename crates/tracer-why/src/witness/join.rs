@@ -114,7 +114,8 @@ fn merge(seen: &mut Problem, logged: Problem, count: u64) {
         (seen.state, seen.works_since, seen.idle) = (ProblemState::Failing, None, false);
     }
     (seen.first, seen.last) = (seen.first.min(logged.first), seen.last.max(logged.last));
-    // The client got these errors, whatever the gateway has retried.
+    // The client got the logged errors, whatever the gateway has retried. Further ones can be tries.
+    seen.may_count_tries = count < seen.count && (seen.may_count_tries || seen.hidden_by_retries.is_none());
     seen.hidden_by_retries.get_or_insert(false);
     // Inside TLS, the kernel can infer a flag, but no status.
     let has_flag = |flag: &String| logged.responses.iter().any(|own| own.split([' ', ',']).any(|part| part == flag));
@@ -227,4 +228,24 @@ fn describe_evidence(LoggedFailure { witness, proxy, details, requests, .. }: &L
     let requests = if requests.is_empty() { requests } else { format!(" for {requests}") };
     let details = details.as_ref().map_or_else(|| "these answers".to_owned(), |details| format!("`{details}`"));
     format!("The access log of {proxy} has {details}{requests}.")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_removes_the_doubt_about_tries_only_if_it_has_all_requests() {
+        for (hidden_by_retries, may_count_tries, logged, expected) in [
+            (None, false, 10, true),
+            (None, false, 30, false),
+            (Some(false), true, 10, true),
+            (Some(false), true, 40, false),
+            (Some(false), false, 10, false),
+        ] {
+            let mut seen = Problem { count: 30, hidden_by_retries, may_count_tries, ..Problem::default() };
+            merge(&mut seen, Problem::default(), logged);
+            assert_eq!(seen.may_count_tries, expected, "{hidden_by_retries:?} {may_count_tries} {logged}");
+        }
+    }
 }

@@ -137,18 +137,22 @@ pub(crate) fn describe_state(answer: &WhyAnswer, problem: &Problem) -> Option<St
 
 /// Returns a sentence if the client may have seen fewer failures than the server.
 pub(crate) fn describe_retries(problem: &Problem) -> Option<String> {
+    let doubt = |part: &str| {
+        let effect = "If the client's proxy retries or mirrors, the client saw fewer errors.";
+        format!("Only the server's node reported {part}. {effect}")
+    };
     Some(match (problem.hidden_by_retries, problem.retried) {
         (Some(true), _) => {
             "The client saw none of these errors: its proxy retried the requests, or had only mirrored them. \
                             Retries add load and delay, and a request fails if all its tries do."
                 .to_owned()
         }
-        (None, _) => {
-            "Only the server's node reported this. If the client's proxy retries or mirrors, the client saw fewer errors."
-                .to_owned()
+        (None, _) => doubt("this"),
+        (Some(false), 0) => return problem.may_count_tries.then(|| doubt("some of these")),
+        (Some(false), retried) => {
+            let also = format!("The client's proxy also retried after {}.", count(retried, "further error"));
+            if problem.may_count_tries { format!("{} {also}", doubt("some of these")) } else { also }
         }
-        (Some(false), 0) => return None,
-        (Some(false), retried) => format!("The client's proxy also retried after {}.", count(retried, "further error")),
     })
 }
 

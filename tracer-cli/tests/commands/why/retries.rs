@@ -2,6 +2,7 @@
 
 use super::failures::{ask, call_service, failure, report_by_server};
 use super::flow_records::*;
+use super::{join_lines, serve, status};
 use serde_json::{Value, json};
 
 const APP_ERROR: Flow = Flow { class: "undetermined", reason: None, symptom: true, second: 10, ..ROUTED };
@@ -84,6 +85,38 @@ fn claims_no_retry_unless_the_client_was_watched() {
     ] {
         let answer = ask(&[lines, watched()].concat(), "shop/web");
         assert!(answer["failed_requests"] == 20 && answer["troubles"][0]["hidden_by_retries"] != true, "{answer:#}");
+    }
+}
+
+#[test]
+fn admits_that_a_count_may_include_tries_if_the_client_was_not_watched() {
+    let both = [failure(&HANDSHAKE, 10, |_| ()), failure(&Flow { id: 2, ..HANDSHAKE }, 30, at_server)];
+    for (loss, count, has_doubt) in [(None, 10, false), (Some(lost(11, 1, 0)), 30, true)] {
+        let lines = [&both[..], loss.as_slice(), &watched()].concat();
+        let problem = &ask(&lines, "shop/cart")["troubles"][0];
+        assert_eq!((&problem["count"], problem["may_count_tries"] == true), (&json!(count), has_doubt));
+        let text = stdout(&why(journal(&lines).path(), &["shop/cart"]));
+        assert_eq!(text.contains("Only the server's node reported some of these"), has_doubt, "{text}");
+    }
+}
+
+#[test]
+fn a_skipped_hook_for_drops_turns_no_try_into_a_request() {
+    for (name, failed) in [("kfree_skb", 10), ("tcp_retransmit_skb", 30)] {
+        let mut status = status();
+        status["hooks"]
+            .as_array_mut()
+            .unwrap()
+            .push(json!({"name": name, "required": false, "attached": true, "missed": 1}));
+        let tries = failure(&Flow { id: 2, ..HANDSHAKE }, 30, at_server);
+        let lines = [status.to_string(), failure(&HANDSHAKE, 10, |_| ()), tries, lost(100, 0, 0)];
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("flows.sock");
+        let server = serve(&path, vec![join_lines(&lines)]);
+        let args = ["shop/cart", "-o", "json", "--since", "2026-11-23T10:00:01Z", "--socket", path.to_str().unwrap()];
+        let answer = answer(&command(&args).output().unwrap());
+        server.join().unwrap();
+        assert_eq!(answer["failed_requests"], failed, "{answer:#}");
     }
 }
 
