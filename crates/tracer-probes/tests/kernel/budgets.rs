@@ -4,7 +4,7 @@
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tracer_common::budget::{Budget, MAX_OWNERS};
 use tracer_engine::socket::{KernelEvent, ShedCounts, SocketChange, SocketEvent};
@@ -182,12 +182,12 @@ async fn a_backlog_sheds_the_busy_container_before_anything_is_lost() {
     let (busy, mut trace) =
         trace_with(44, ProbeConfig { ring_bytes: 512 << 10, pod_budget: None, ..ProbeConfig::default() });
     let other = add_namespace(44);
-    let (mut calls, mut first_shed) = (0, None);
-    while calls < 1000 && first_shed.is_none_or(|at: Instant| at.elapsed() < Duration::from_secs(3)) {
+    let (mut calls, mut end) = (0, None);
+    while calls < 1000 && end.is_none_or(|end| clock::ktime() < end) {
         call(&busy, (44, 1), 10, OK);
         calls += 10;
         if trace.probes.read_counts().expect("counts").of(EventKind::Shed).emitted > 0 {
-            first_shed.get_or_insert_with(Instant::now);
+            end.get_or_insert(clock::ktime() + Duration::from_secs(3));
         }
     }
     call(&other, (44, 1), 5, UNAVAILABLE);
