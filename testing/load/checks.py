@@ -1,7 +1,5 @@
 """The load checks, with their targets and sizes. Each returns its figures, and whether they meet the targets."""
 
-from __future__ import annotations
-
 import math
 import signal
 import statistics

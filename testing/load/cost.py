@@ -5,8 +5,6 @@ Prints a table for each kind of work. The exit status is 1 if a figure misses it
 Needs root, and tcplife of the package libbpf-tools.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import math

@@ -1,7 +1,5 @@
 """Measures the daemon on the lab's node. The program `run-daemon` of testing/harness starts it as the DaemonSet does."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -1,7 +1,5 @@
 """A node for the load checks: pods as network namespaces and cgroups, and Envoys as sidecars."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
@@ -77,7 +75,7 @@ class Tools:
         self.envoy = Path(os.environ.get("ENVOY") or CHECKOUT / ".setup/envoy/envoy/_bin/envoy")
         folder.chmod(0o755)
         for source in Path(__file__).parent.glob("*.c"):
-            run("cc", "-O2", "-o", folder / source.stem, source)
+            run("cc", "-std=gnu2x", "-O2", "-o", folder / source.stem, source)
 
     def prepare_envoy(self) -> None:
         """Copies Envoy to where its user can run it, and makes the one certificate that all sidecars use and trust."""

@@ -1,7 +1,5 @@
 """The lab's cluster as the daemon reads it, and the configuration of its sidecars."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

@@ -9,8 +9,6 @@ The harness's run-daemon is $RUN_DAEMON, or else the one of `cargo build --works
 After a SIGKILL, the processes end, but empty namespaces and cgroups named load-PID* remain.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import resource

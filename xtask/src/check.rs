@@ -95,9 +95,10 @@ fn read_files(workspace: &Workspace) -> Result<Vec<(PathBuf, String)>> {
 }
 
 /// Compiles the C programs of the benchmarks and scenarios, which are otherwise compiled only when they run.
+/// `gnu2x` is C23, by the name that Debian 12's compiler knows too.
 fn check_c_programs(workspace: &Workspace, files: &[(PathBuf, String)]) -> Result<String> {
     let programs = files.iter().map(|(path, _)| path).filter(|path| path.extension().is_some_and(|end| end == "c"));
-    shell::run(Command::new("cc").arg("-fsyntax-only").args(programs).current_dir(workspace.root()))?;
+    shell::run(Command::new("cc").args(["-std=gnu2x", "-fsyntax-only"]).args(programs).current_dir(workspace.root()))?;
     Ok(String::new())
 }
 

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Functions for the commands of the workloads.
-export PATH=/usr/bin:/usr/sbin:/bin:/opt/node/bin:/usr/lib/postgresql/15/bin PYTHONPATH=/opt/python:/apps PYTHONUNBUFFERED=1
+export PATH=/usr/bin:/usr/sbin:/bin:/opt/conda/bin:/usr/lib/postgresql/15/bin PYTHONPATH=/opt/python:/apps PYTHONUNBUFFERED=1
 
 # The runner creates the file $GATE when the client may begin.
 await_gate() { until [[ -e $GATE ]]; do sleep 1; done; }
@@ -53,7 +53,7 @@ call_through_nginx() {
     while sleep 2; do call http://127.0.0.1:8080/; done
 }
 
-java_client() { exec java -Xmx96m -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp '/opt/jars/*' /apps/Client.java "$@"; }
+java_client() { exec java -Xmx96m -XX:TieredStopAtLevel=1 -XX:+UseSerialGC --enable-native-access=ALL-UNNAMED -cp '/opt/jars/*' /apps/Client.java "$@"; }
 
 api() { exec python3 -m gunicorn --bind 0.0.0.0:8000 --timeout 120 "$@" api:app; }
 

@@ -410,7 +410,7 @@ pub fn copy_programs(cluster: &TestCluster<'_>) -> Result<()> {
     shell::run(go.args(["build", "-trimpath", "-buildvcs=false", "-o"]).arg(programs.join("app")))?;
     let compile = |name: &str| {
         let mut compiler = Command::new("cc");
-        compiler.args(["-static", "-o"]).arg(programs.join(name)).arg(sources.join("lookup.c"));
+        compiler.args(["-std=gnu2x", "-static", "-o"]).arg(programs.join(name)).arg(sources.join("lookup.c"));
         compiler
     };
     // The linker warns that getaddrinfo may load modules. Those for files and DNS are built in since glibc 2.34.

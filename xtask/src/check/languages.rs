@@ -102,19 +102,23 @@ fn eslint(workspace: &Workspace, root: &Path, files: &[&Path]) -> Result<()> {
 fn tsc(workspace: &Workspace, root: &Path, files: &[&Path]) -> Result<()> {
     let mut tsc = Linters::JavaScript.command(workspace, "tsc")?;
     tsc.args(["--allowJs", "--checkJs", "--noEmit", "--strict", "--skipLibCheck", "--pretty", "false"]);
-    tsc.args(["--target", "es2023", "--module", "preserve", "--moduleDetection", "force"]);
+    tsc.args(["--target", "es2025", "--module", "preserve", "--moduleDetection", "force"]);
     run_without_exempt(tsc.args(files), root)
 }
 
 fn ruff(workspace: &Workspace, root: &Path, files: &[&Path]) -> Result<()> {
     let mut ruff = Linters::Python.command(workspace, "ruff")?;
-    shell::run(ruff.args(["check", "--isolated", "--no-cache", "--quiet"]).args(files).current_dir(root))
+    shell::run(
+        ruff.args(["check", "--isolated", "--no-cache", "--quiet", "--target-version", "py315"])
+            .args(files)
+            .current_dir(root),
+    )
 }
 
 /// Checks the types in `files`. A file can import its neighbours, and the libraries that only the tests install.
 fn ty(workspace: &Workspace, root: &Path, files: &[&Path]) -> Result<()> {
     let mut ty = Linters::Python.command(workspace, "ty")?;
-    ty.args(["check", "--python-version", "3.11", "--output-format", "concise"]);
+    ty.args(["check", "--python-version", "3.15", "--output-format", "concise"]);
     let libraries = ["grpc", "grpc_health.**", "psycopg", "psycopg_pool", "pymemcache.**", "redis", "requests"];
     ty.args(["--config", &format!("analysis.replace-imports-with-any = {libraries:?}")]);
     for folder in files.iter().filter_map(|file| file.parent()).collect::<BTreeSet<_>>() {
@@ -203,7 +207,7 @@ mod tests {
             format!("package main\n\nimport \"fmt\"\n\nfunc {function}() {{\n\tfmt.Printf(\"%{verb}\", 1)\n}}\n")
         };
         let old = printing("main", "s");
-        let beside = [("lab/istio/go.mod", "module example\n\ngo 1.26.0\n"), ("lab/istio/app/main.go", &old)];
+        let beside = [("lab/istio/go.mod", "module example\n\ngo 1.27.0\n"), ("lab/istio/app/main.go", &old)];
         let good = printing("show", "d");
         assert_judges("gofmt", "lab/istio/app/new.go", [&good, &good.replace('\t', "  ")], &beside);
         assert_judges("go vet", "lab/istio/app/new.go", [&good, &printing("show", "s")], &beside);

@@ -28,6 +28,7 @@ const PACKAGES: &str = "bash busybox-static curl etcd-client etcd-server libaio1
 
 const BUILD_PROGRAMS: [DebianProgram; 1] = [DebianProgram { name: "mvn", package: "maven" }];
 
+/// Kafka 3.9 is older than Java 25, so it runs on Debian's Java.
 const JAVA_HOME: &str = "usr/lib/jvm/java-17-openjdk-amd64";
 
 /// The programs that load shared libraries. Java's own libraries are added to them.
@@ -59,6 +60,7 @@ pub(super) fn install(workspace: &Workspace) -> Result<()> {
     copy_jars(&kafka_pom(workspace), &build_folder, &root.join("opt/kafka"))?;
     copy_libraries(&root)?;
     link_programs(&root)?;
+    symlink(format!("/{JAVA_HOME}/bin/java"), root.join("bin/java")).context("cannot link java")?;
     let accounts = "root:x:0:0::/:/bin/sh\napp:x:1001:1001::/tmp:/bin/sh\n";
     fs::write(root.join("etc/passwd"), accounts).context("cannot write the image's users")?;
     let container_config = json!({ "User": "1001", "Entrypoint": ["/bin/sh"] });
@@ -82,7 +84,7 @@ pub(super) fn copy_jars(pom: &Path, build_folder: &Path, jars: &Path) -> Result<
     maven.arg(format!("-Dmaven.repo.local={}", build_folder.join("maven").display()));
     maven.arg(format!("-DoutputDirectory={}", jars.display()));
     maven.args(["-DincludeScope=runtime", "-DexcludeArtifactIds=rocksdbjni"]);
-    shell::run(maven.arg("org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies"))
+    shell::run(maven.arg("org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies"))
 }
 
 /// Copies the libraries that the programs load and that no unpacked package has.
@@ -97,13 +99,13 @@ fn copy_libraries(root: &Path) -> Result<()> {
     shell::run(Command::new("cp").args(["--dereference", "--parents"]).args(libraries).arg(root))
 }
 
+/// Links the programs of busybox that no unpacked package has.
 pub(super) fn link_programs(root: &Path) -> Result<()> {
     let tools = shell::read_output(Command::new(root.join("bin/busybox")).arg("--list"))?;
-    let links = tools.lines().map(|tool| (tool, "/bin/busybox".to_owned()));
-    for (name, target) in links.chain([("java", format!("/{JAVA_HOME}/bin/java"))]) {
+    for name in tools.lines() {
         let link = root.join("bin").join(name);
         if fs::symlink_metadata(&link).is_err() {
-            symlink(target, &link).with_context(|| format!("cannot link {}", link.display()))?;
+            symlink("/bin/busybox", &link).with_context(|| format!("cannot link {}", link.display()))?;
         }
     }
     Ok(())

@@ -67,7 +67,8 @@ pub(super) fn install(workspace: &Workspace) -> Result<()> {
     let bin = build_folder.join("bin");
     fs::create_dir_all(&bin).with_context(|| format!("cannot create {}", bin.display()))?;
     // For `go build`, the argument `tool` means all programs that go.mod lists as tools.
-    shell::run(go_build(&source_folder(workspace), &bin).args(["tool", "./app", "./dns"]))?;
+    // Without the tag, Istio's version of x/net leaves HTTP/2 to Go 1.27, but does not turn it on for client-go.
+    shell::run(go_build(&source_folder(workspace), &bin).args(["-tags=http2legacy", "tool", "./app", "./dns"]))?;
     if let Some(program) = GO_PROGRAMS.iter().find(|program| !bin.join(program).is_file()) {
         bail!("go built no {program}");
     }

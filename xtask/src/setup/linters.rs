@@ -1,6 +1,6 @@
 //! The linters for Go, JavaScript, Python and shell scripts. Each is installed when it is first needed.
 //!
-//! The packages of conda-forge are for x86-64. On other machines, `go`, `gofmt`, `node`, `npm` and `shellcheck` must be
+//! The pinned packages are for x86-64. On other machines, `go`, `gofmt`, `node`, `npm` and `shellcheck` must be
 //! on the PATH.
 
 use std::fs;
@@ -27,24 +27,54 @@ pub(crate) enum Linters {
     Shell,
 }
 
+/// The Go module that contains the toolchain. It is a ZIP file, so Go is not needed to install it.
 const GO: [Download; 1] = [Download {
-    url: "https://conda.anaconda.org/conda-forge/linux-64/go-1.26.3-h1a1113d_0.conda",
-    sha256: "79ca91d63d14f0eb151a6e3e199b880e277e8485083f7001321b6c3178f877da",
+    url: "https://proxy.golang.org/golang.org/toolchain/@v/v0.0.1-go1.27.5.linux-amd64.zip",
+    sha256: "4759eb3a2fe575e774414e1d470f4ba6306dabcd41721064d788ef09836a1476",
 }];
+const GO_ROOT: &str = "golang.org/toolchain@v0.0.1-go1.27.5.linux-amd64";
 
 /// Node.js and the libraries that it loads.
-pub(super) const NODE: [Download; 7] = [
+pub(super) const NODE: [Download; 15] = [
     Download {
-        url: "https://conda.anaconda.org/conda-forge/linux-64/nodejs-22.22.3-h273caaf_0.conda",
-        sha256: "9516dbc3101c01d319286f4d8c51623b9ff7484614aafa66edcb35eccfef0b85",
+        url: "https://conda.anaconda.org/conda-forge/linux-64/nodejs-26.10.0-ha5cdc1e_0.conda",
+        sha256: "ea1ae98c7352198d6d6a4027f4a60d2b634e05d5fd6f0b97e72fc6c16712b2c7",
+    },
+    Download {
+        url: "https://conda.anaconda.org/conda-forge/linux-64/c-ares-1.34.8-hebe6cf0_2.conda",
+        sha256: "9c37cc233238adf366ea75b0e845662a5be07ceadf62e458183516369340274b",
     },
     Download {
         url: "https://conda.anaconda.org/conda-forge/linux-64/icu-78.3-py310h44b86e0_2.conda",
         sha256: "9f07834f0c546ab14d885ce0366285f61f44e326c0edd1fc63b8294e113ae432",
     },
     Download {
+        url: "https://conda.anaconda.org/conda-forge/linux-64/libabseil-20260526.0-cxx17_h0dc7533_3.conda",
+        sha256: "24708450d80f4d542fc357c941909446e0b6caffb8baca478a0da1f74820e688",
+    },
+    Download {
+        url: "https://conda.anaconda.org/conda-forge/linux-64/libbrotlicommon-1.2.1-h39a168f_0.conda",
+        sha256: "8eccfbfdb8ecba32eabfb6ee92f70e818e5f3a35a01c507f7b6bd56e00e4c617",
+    },
+    Download {
+        url: "https://conda.anaconda.org/conda-forge/linux-64/libbrotlidec-1.2.1-ha411449_0.conda",
+        sha256: "4b4bda6f70ad511bdff95fdd958dca74b6e0534ae335ddcb1d8c6569774d2429",
+    },
+    Download {
+        url: "https://conda.anaconda.org/conda-forge/linux-64/libbrotlienc-1.2.1-h018ffa1_0.conda",
+        sha256: "61974cf9bb07115ed6725dacf83d0d985443d78dd123cc4f2758856fda5376ec",
+    },
+    Download {
         url: "https://conda.anaconda.org/conda-forge/linux-64/libgcc-16.2.0-ha9f2e26_7.conda",
         sha256: "e031634c3a928f9594eba868bc46ef5230d6571a364a0c63215b06c4563bfcea",
+    },
+    Download {
+        url: "https://conda.anaconda.org/conda-forge/linux-64/libnghttp2-1.68.1-h74cf4be_1.conda",
+        sha256: "11a2f54a6f391e25738bce0023e6ef499600147bbcf21c1fa69d2e251b03cc6a",
+    },
+    Download {
+        url: "https://conda.anaconda.org/conda-forge/linux-64/libsqlite-3.54.1-h13e7031_0.conda",
+        sha256: "07b3c98282022f05781122d073f84e944bfb4299946e8457ece3ce6c384ff78e",
     },
     Download {
         url: "https://conda.anaconda.org/conda-forge/linux-64/libstdcxx-16.2.0-h934c35e_7.conda",
@@ -62,6 +92,10 @@ pub(super) const NODE: [Download; 7] = [
         url: "https://conda.anaconda.org/conda-forge/linux-64/openssl-3.6.5-h781a0a9_0.conda",
         sha256: "9c1533f1cf784f0e250919c0c9762d0b0e6bc727a79290ffb7cea1ceca1d038c",
     },
+    Download {
+        url: "https://conda.anaconda.org/conda-forge/linux-64/zstd-1.5.7-hb78ec9c_7.conda",
+        sha256: "47d682b9f6d6ec9eb1a6e6c3e75ea6273e899e78fb7fc59f81d39745009fbc60",
+    },
 ];
 
 const SHELLCHECK: [Download; 1] = [Download {
@@ -69,8 +103,8 @@ const SHELLCHECK: [Download; 1] = [Download {
     sha256: "09335c4ce927c3c47ffbe4f13c18b21cc0bf7b661dba8f7caba699f9e9f26bf3",
 }];
 
-const RUFF: &str = "ruff==0.17.8";
-const TY: &str = "ty==1.5.0";
+const RUFF: &str = "ruff==0.17.9";
+const TY: &str = "ty==1.6.0";
 
 /// The files that pin eslint and TypeScript.
 const NPM_FILES: [(&str, &str); 2] = [
@@ -112,6 +146,8 @@ impl Linters {
         let build_folder = downloads::create_build_folder(workspace, name)?;
         if self == Self::Python {
             super::prebuilt::unpack_wheels(&[RUFF, TY], &build_folder)?;
+        } else if self == Self::Go && downloads::HAS_CONDA_PACKAGES {
+            unpack_go(&build_folder)?;
         } else if downloads::HAS_CONDA_PACKAGES {
             downloads::unpack_conda(packages, &build_folder)?;
         }
@@ -138,7 +174,7 @@ impl Linters {
         command_in(&self.folder(workspace), program)
     }
 
-    /// Returns the name of the folder, the packages of conda-forge, and the programs that are needed from them.
+    /// Returns the name of the folder, the pinned packages, and the programs that are needed from them.
     fn contents(self) -> (&'static str, &'static [Download], &'static [&'static str]) {
         match self {
             Self::Go => ("lint-go", &GO, &["go", "gofmt"]),
@@ -147,6 +183,18 @@ impl Linters {
             Self::Shell => ("lint-shell", &SHELLCHECK, &["shellcheck"]),
         }
     }
+}
+
+/// Unpacks the toolchain to `folder/go`, and links its programs as `folder/bin`.
+fn unpack_go(folder: &Path) -> Result<()> {
+    let archive = downloads::download(&GO[0], folder)?;
+    downloads::unzip(&archive, "*", folder)?;
+    fs::remove_file(&archive).with_context(|| format!("cannot remove {}", archive.display()))?;
+    let root = folder.join("go");
+    move_into_place(&folder.join(GO_ROOT), &root)?;
+    // The files of a module need not have permissions.
+    shell::run(Command::new("chmod").args(["-R", "+x", "bin", "pkg/tool"]).current_dir(root))?;
+    shell::run(Command::new("ln").args(["-s", "go/bin", "bin"]).current_dir(folder))
 }
 
 /// Returns a command whose PATH begins with the programs in `folder`.
