@@ -30,18 +30,13 @@ jobs:
         flags: ["", --only=image]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    # The tests load probes and create network namespaces and cgroups.
-    container:
-      image: rust:1.95-bookworm
-      options: --privileged --cgroupns=host --pid=host --volume /run
     permissions:
       contents: read
     steps:
     - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
       with:
         persist-credentials: false
-    - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-    - run: .ci/run ${{ matrix.flags }}
+    - run: .github/test-in-container.sh ${{ matrix.flags }}
 
   client:
     strategy:

@@ -9,24 +9,18 @@ permissions: {}
 jobs:
   test:
     runs-on: ubuntu-24.04
-    # The tests load probes and create network namespaces and cgroups.
-    container:
-      image: rust:1.95-bookworm
-      options: --privileged --cgroupns=host --pid=host --volume /run
     permissions:
       contents: read
     steps:
     - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
       with:
         persist-credentials: false
-    - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-    - run: .ci/run
-    - run: .ci/run --only image,probes,vm
+    - run: .github/test-in-container.sh --only check,unit,node,daemonset,image,probes,vm
 
   publish:
     needs: test
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     permissions:
       contents: write # the release
       packages: write # the image and the chart

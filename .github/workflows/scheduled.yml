@@ -53,21 +53,11 @@ jobs:
         persist-credentials: false
     - name: Make room for a real Istio
       run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
-    - name: Get Go
-      run: docker cp "$(docker create golang:1.26-bookworm)":/usr/local/go "$RUNNER_TEMP/go"
     - name: Get ztunnel
       if: matrix.part == 'ambient'
       run: docker cp "$(docker create istio/ztunnel:1.30.3)":/usr/local/bin/ztunnel "$RUNNER_TEMP/ztunnel"
-    # The tests load probes and create network namespaces and cgroups. The lab's containerd keeps its files in /run, and
-    # cannot mount them from the container's own overlay.
     - name: Test
-      run: |
-        docker run --interactive --privileged --cgroupns=host --pid=host --volume /run \
-          --volume "$PWD:/checkout" --workdir /checkout --volume "$RUNNER_TEMP:/tools" \
-          --env PART --env MESH_TRACER_ZTUNNEL=/tools/ztunnel rust:1.95-bookworm bash -e <<'EOF'
-        git config --global --add safe.directory '*'
-        PATH="/tools/go/bin:$PATH" .ci/run --only "$PART" </dev/null
-        EOF
+      run: MESH_TRACER_ZTUNNEL=/tools/ztunnel .github/test-in-container.sh --only "$PART"
 
   dockerfile:
     runs-on: ubuntu-24.04

@@ -156,9 +156,8 @@ impl Daemon {
             kernel: kernel.clone(),
             node: origin.node.clone(),
         });
-        let hub =
-            RecordHub::with_journal(Arc::clone(&origin), journal.as_ref().map(Journal::files).unwrap_or_default());
-        let earlier = journal.as_ref().map(|journal| journal.read_latest(origin.started)).unwrap_or_default();
+        let hub = RecordHub::with_journal(Arc::clone(&origin), journal.as_ref().map_or_default(Journal::files));
+        let earlier = journal.as_ref().map_or_default(|journal| journal.read_latest(origin.started));
         let earlier: Vec<_> =
             earlier.into_iter().map(|(time, line)| OutputRecord::from_journal(time, line, &origin, epoch)).collect();
         hub.publish(&earlier);

@@ -73,7 +73,7 @@ fn show(requirements: &[Requirement], out: &mut (impl Write + ?Sized)) -> io::Re
             RequirementState::Unmet { fix } => ("FAIL", AnsiColor::Red.on_default().bold(), Some(fix)),
             RequirementState::Skipped => ("-", Style::new().dimmed(), None),
         };
-        let fix = fix.map(|fix| format!("; fix: {fix}")).unwrap_or_default();
+        let fix = fix.map_or_default(|fix| format!("; fix: {fix}"));
         writeln!(out, "{style}{label:<4}{style:#} {name:<width$}  {details}{fix}")?;
     }
     Ok(())

@@ -77,11 +77,11 @@ pub fn find(socket: &SocketInfo) -> Option<&'static mut Budget> {
     let key = OwnerKey { cgroup: socket.cgroup, netns: socket.netns, padding: 0 };
     // SAFETY: an entry of a map.
     unsafe {
-        if let Some(budget) = BUDGETS.get_ptr_mut(key) {
+        if let Some(budget) = BUDGETS.get_ptr_mut(&key) {
             return Some(&mut *budget);
         }
-        let _ = BUDGETS.insert(key, BLANK_BUDGET.get(0)?, u64::from(BPF_NOEXIST));
-        let budget = &mut *BUDGETS.get_ptr_mut(key)?;
+        let _ = BUDGETS.insert(&key, BLANK_BUDGET.get(0)?, u64::from(BPF_NOEXIST));
+        let budget = &mut *BUDGETS.get_ptr_mut(&key)?;
         ring::copy_words(&socket.local, &raw mut budget.address);
         Some(budget)
     }

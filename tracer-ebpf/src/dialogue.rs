@@ -9,7 +9,7 @@ use tracer_common::direction::{RECEIVED, SENT};
 
 use crate::answers::{Payload, ticks_since, to_ticks};
 use crate::live_sockets::{TrackedSocket, argument};
-use crate::packet::{PayloadSpan, TcpSegment, is_method, read_words, starts_http2};
+use crate::packet::{PayloadSpan, RawPacket, TcpSegment, is_method, read_words, starts_http2};
 use crate::ring::{self, SharedWord};
 use crate::{http1, http2, late_http2, missed_frames, older, waits};
 
@@ -46,7 +46,7 @@ pub fn follow_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: 
             socket.dialogue.repeats = socket.dialogue.repeats.saturating_add(1);
         }
         if socket.dialogue.protocol == protocol::HTTP2 && socket.dialogue.client != direction as u8 + 1 {
-            missed_frames::fill_hole(ctx.skb.skb, socket, segment.sequence, segment.offset, segment.length);
+            missed_frames::fill_hole(ctx.raw(), socket, segment.sequence, segment.offset, segment.length);
         }
         return;
     }
@@ -57,12 +57,12 @@ pub fn follow_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: 
             detect_protocol(ctx, socket, segment, direction);
         }
         if socket.dialogue.protocol == protocol::UNKNOWN {
-            late_http2::detect_late_http2(ctx.skb.skb, socket, segment.sequence, segment.offset, segment.length);
+            late_http2::detect_late_http2(ctx.raw(), socket, segment.sequence, segment.offset, segment.length);
         }
         if socket.opened == 0 && socket.dialogue.protocol != protocol::UNKNOWN {
             older::report_older(socket);
         } else if socket.opened == 0 && begins_turn {
-            older::detect_websocket(ctx.skb.skb, socket, segment.offset, segment.length);
+            older::detect_websocket(ctx.raw(), socket, segment.offset, segment.length);
         }
     }
     if socket.dialogue.protocol >= protocol::HTTP1 {
@@ -77,7 +77,7 @@ pub fn follow_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: 
 pub fn follow_next_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: PayloadSpan, direction: u32) {
     let Some(begins_turn) = note_payload(socket, segment, direction, (segment.length, false)) else { return };
     let (protocol, now) = (socket.dialogue.protocol, socket.dialogue.spoke_at);
-    let mut payload = Payload { ctx: SkBuffContext::new(ctx.skb.skb), socket, segment, direction, now, begins_turn };
+    let mut payload = Payload { ctx: SkBuffContext::from_raw(ctx.raw()), socket, segment, direction, now, begins_turn };
     if protocol > protocol::HTTP1 || protocol == protocol::HTTP1 && !http1::follow_usual(&mut payload, true) {
         call_http(
             ctx,
@@ -116,7 +116,7 @@ fn note_payload(
 fn call_http(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: PayloadSpan, direction: u32, flags: u32) {
     let place = u64::from(segment.offset) << 32 | u64::from(segment.length);
     let follow = if direction == SENT { follow_sent_http } else { follow_received_http };
-    follow(ctx.skb.skb, socket, segment.sequence, place, flags);
+    follow(ctx.raw(), socket, segment.sequence, place, flags);
 }
 
 const BEGINS_TURN: u32 = 1;
@@ -134,7 +134,8 @@ extern "C" fn follow_sent_http(
     place: u64,
     flags: u32,
 ) -> u32 {
-    argument(socket).map_or(0, |socket| follow_http(SkBuffContext::new(packet), socket, (sequence, place, flags), SENT))
+    argument(socket)
+        .map_or(0, |socket| follow_http(SkBuffContext::from_raw(packet), socket, (sequence, place, flags), SENT))
 }
 
 #[unsafe(no_mangle)]
@@ -147,7 +148,7 @@ extern "C" fn follow_received_http(
     flags: u32,
 ) -> u32 {
     argument(socket)
-        .map_or(0, |socket| follow_http(SkBuffContext::new(packet), socket, (sequence, place, flags), RECEIVED))
+        .map_or(0, |socket| follow_http(SkBuffContext::from_raw(packet), socket, (sequence, place, flags), RECEIVED))
 }
 
 /// `place` has the payload's offset in its upper half, and its length in the lower one.

@@ -25,7 +25,7 @@ use tracer_common::{SocketInfo, cgroup_scope};
 
 use crate::kernel_structs::tcp_state::ESTABLISHED;
 use crate::kernel_structs::{read_netns_at, read_original_destination, read_proxy_flag_at};
-use crate::packet::socket_state;
+use crate::packet::{RawPacket, socket_state};
 use crate::ring::{atomic_add, now};
 use crate::{is_idle, scope};
 use message::{Message, Transport, hide};
@@ -194,12 +194,12 @@ fn note_question(ctx: &SkBuffContext, transport: Transport, message: &Message) -
         return None;
     }
     let key = question_key(ctx, message);
-    let server = match to_number(ctx.skb.skb.addr(), 0).and_then(read_original_destination) {
+    let server = match to_number(ctx.raw().addr(), 0).and_then(read_original_destination) {
         Some((original, port)) if transport.is_ipv6 => hash_server(original, port),
         Some(([original, _], port)) => hash_server([0, original << 32 | 0xffff_0000], port),
         None => hash_server(destination, transport.destination_port),
     };
-    if let Some(known) = DNS_QUESTIONS.get_ptr_mut(key) {
+    if let Some(known) = DNS_QUESTIONS.get_ptr_mut(&key) {
         // SAFETY: an entry of a map.
         let servers = unsafe { &mut (*known).servers };
         if servers[0] != server && servers[1] != server {
@@ -211,13 +211,13 @@ fn note_question(ctx: &SkBuffContext, transport: Transport, message: &Message) -
         client.asked_ipv4_at = at;
     }
     let blank = DNS_BLANK.get(0)?;
-    if !take(client, budget::QUESTIONS) || DNS_QUESTIONS.insert(key, blank, u64::from(BPF_NOEXIST)).is_err() {
+    if !take(client, budget::QUESTIONS) || DNS_QUESTIONS.insert(&key, blank, u64::from(BPF_NOEXIST)).is_err() {
         write_socket(ctx, transport, address, [source, destination], &mut client.socket);
         client.skipped_at = at;
         return count_unread(client, budget::QUESTIONS);
     }
     // SAFETY: an entry of a map.
-    let question = unsafe { &mut *DNS_QUESTIONS.get_ptr_mut(key)? };
+    let question = unsafe { &mut *DNS_QUESTIONS.get_ptr_mut(&key)? };
     write_socket(ctx, transport, address, [source, destination], &mut question.socket);
     (question.client, question.name_hash, question.label_hash) = (id, message.name_hash, message.label_hash);
     (question.servers[0], question.id) = (server, message.id);
@@ -245,10 +245,10 @@ fn write_socket(
     socket: &mut SocketInfo,
 ) {
     // SAFETY: both helpers take the program's own context.
-    (socket.cgroup, socket.uid) = unsafe { (bpf_skb_cgroup_id(ctx.skb.skb), bpf_get_socket_uid(ctx.skb.skb)) };
+    (socket.cgroup, socket.uid) = unsafe { (bpf_skb_cgroup_id(ctx.raw()), bpf_get_socket_uid(ctx.raw())) };
     (socket.netns, socket.flags) = (read_netns_at(address), read_proxy_flag_at(address));
     // SAFETY: the verifier rewrites this into a checked load of the context.
-    socket.mark = unsafe { (*ctx.skb.skb).mark };
+    socket.mark = unsafe { (*ctx.raw()).mark };
     // SAFETY: `SocketInfo` has both addresses at a multiple of 8.
     unsafe {
         copy_words(source.as_ptr(), (&raw mut socket.local).cast(), 2);
@@ -264,9 +264,9 @@ fn note_answer(ctx: &SkBuffContext, transport: Transport, message: &Message) -> 
     let target = if is_whole { message.find_bare_alias(ctx).unwrap_or(0) } else { 0 };
     let is_found = message.code == rcode::NO_ERROR && (message.records != 0 && target == 0 || message.is_truncated);
     let id = client_id(ctx, socket_address(ctx, 1)?);
-    let Some(question) = DNS_QUESTIONS.get_ptr_mut(key) else {
+    let Some(question) = DNS_QUESTIONS.get_ptr_mut(&key) else {
         // SAFETY: an entry of a map.
-        let client = unsafe { &mut *DNS_CLIENTS.get_ptr_mut(id)? };
+        let client = unsafe { &mut *DNS_CLIENTS.get_ptr_mut(&id)? };
         // If the question found no room, the misses before it must not look like a failure.
         let may_be_asked = is_found && is_recent(client.skipped_at, at, QUESTION_LIFETIME_NS);
         let answer = Answer { ctx, message, question: DNS_BLANK.get(0)?, id, at, target };
@@ -292,7 +292,7 @@ fn note_answer(ctx: &SkBuffContext, transport: Transport, message: &Message) -> 
         answer.note_miss(client);
     }
     // After an error, musl still waits for its other servers.
-    if matches!(message.code, rcode::NO_ERROR | rcode::NAME_ERROR) && DNS_QUESTIONS.remove(key).is_ok() {
+    if matches!(message.code, rcode::NO_ERROR | rcode::NAME_ERROR) && DNS_QUESTIONS.remove(&key).is_ok() {
         // SAFETY: an aligned word of a map.
         unsafe { atomic_add(&raw mut client.budgets[budget::QUESTIONS], 1) };
     }
@@ -342,12 +342,12 @@ impl Answer<'_> {
         if self.question.flags & try_flags::OPTIONAL == 0 {
             state.answered_at = self.at;
         }
-        if DNS_HARMLESS.get_ptr(name).is_some() {
-            let _ = DNS_HARMLESS.remove(name);
+        if DNS_HARMLESS.get_ptr(&name).is_some() {
+            let _ = DNS_HARMLESS.remove(&name);
         }
         // SAFETY: an aligned word of a map.
         let missed_at =
-            DNS_LABELS.get_ptr(self.key(self.message.label_hash)).map_or(0, |label| unsafe { (*label).missed_at });
+            DNS_LABELS.get_ptr(&self.key(self.message.label_hash)).map_or(0, |label| unsafe { (*label).missed_at });
         let is_due = is_new_ipv6 || missed_at != 0 && missed_at != state.reported_for;
         if is_due && self.report(client, budget::SUCCESSES, try_flags::FOUND) {
             state.reported_for = missed_at;
@@ -359,9 +359,9 @@ impl Answer<'_> {
     fn note_miss(&self, client: &mut DnsClient) -> Option<()> {
         let name = self.key(self.message.name_hash);
         let is_harmless = match self.message.code {
-            rcode::NAME_ERROR => DNS_HARMLESS.get_ptr(name).is_some(),
+            rcode::NAME_ERROR => DNS_HARMLESS.get_ptr(&name).is_some(),
             // SAFETY: an entry of a map.
-            rcode::NO_ERROR => DNS_NAMES.get_ptr(name).is_some_and(|state| unsafe {
+            rcode::NO_ERROR => DNS_NAMES.get_ptr(&name).is_some_and(|state| unsafe {
                 let [ipv4, ipv6] = (*state).worked_at;
                 is_recent(if self.message.family == 0 { ipv6 } else { ipv4 }, self.at, FAMILY_MEMORY)
             }),
@@ -433,7 +433,7 @@ impl Answer<'_> {
 #[inline(always)]
 fn socket_address(ctx: &SkBuffContext, slot: u32) -> Option<u64> {
     // SAFETY: a checked load of the context.
-    to_number(unsafe { (*ctx.skb.skb).__bindgen_anon_2.sk.addr() }, slot)
+    to_number(unsafe { (*ctx.raw()).__bindgen_anon_2.sk.addr() }, slot)
 }
 
 #[inline(always)]
@@ -449,7 +449,7 @@ fn to_number(pointer: usize, slot: u32) -> Option<u64> {
 #[inline(always)]
 fn client_id(ctx: &SkBuffContext, socket: u64) -> u64 {
     // SAFETY: the helper takes the program's own context.
-    let cgroup = unsafe { bpf_skb_cgroup_id(ctx.skb.skb) };
+    let cgroup = unsafe { bpf_skb_cgroup_id(ctx.raw()) };
     cgroup ^ u64::from(read_netns_at(socket)) << 32
 }
 
@@ -499,7 +499,7 @@ fn refill(ctx: &SkBuffContext, client: &mut DnsClient, at: u64) {
     let mut place = scope::outermost_place();
     for level in 0..MAX_LEVELS {
         // SAFETY: the helper takes the program's own context, and returns 0 beyond the socket's own cgroup.
-        let cgroup = unsafe { bpf_skb_ancestor_cgroup_id(ctx.skb.skb, level) };
+        let cgroup = unsafe { bpf_skb_ancestor_cgroup_id(ctx.raw(), level) };
         if cgroup == 0 || place == cgroup_scope::UNKNOWN {
             break;
         }

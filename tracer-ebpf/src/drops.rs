@@ -13,7 +13,7 @@ use tracer_common::{ABSENT, DropBody, DropKey, SocketInfo, counter, drop_reason,
 use crate::SIZED_BY_DAEMON;
 use crate::is_idle;
 use crate::kernel_structs::{SkBuff, Sock};
-use crate::packet::SegmentHeader;
+use crate::packet::{RawPacket, SegmentHeader};
 use crate::ring::{self, EventContext};
 use crate::scope;
 
@@ -90,14 +90,14 @@ fn has_receiver_argument() -> bool {
 pub fn report_listen_overflow(ctx: &SkBuffContext, sk: *mut c_void) {
     let Some(listener) = Sock::from_cgroup_context(sk) else { return };
     if listener.is_accept_queue_full() {
-        report_rejected_syn(ctx.skb.skb, listener);
+        report_rejected_syn(ctx.raw(), listener);
     }
 }
 
 /// It has a stack frame of its own, so that it does not take the room of the loops in `http1` and `http2`.
 #[inline(never)]
 fn report_rejected_syn(packet: *mut __sk_buff, listener: Sock) {
-    let ctx = &SkBuffContext::new(packet);
+    let ctx = &SkBuffContext::from_raw(packet);
     let Some(header) = SegmentHeader::parse(ctx) else { return };
     let syn = u32::from(header.flags) & (tcp_flags::SYN | tcp_flags::ACK | tcp_flags::RST) == tcp_flags::SYN;
     if syn && scope::has_socket(listener, &header.source, &header.destination) {
@@ -173,12 +173,12 @@ fn count_drop(header: &SegmentHeader, reason: u32) {
         add_one(total);
     }
     let key = DropKey { reason, padding: 0, source: header.source, destination: header.destination };
-    if let Some(count) = DROPS.get_ptr_mut(key) {
+    if let Some(count) = DROPS.get_ptr_mut(&key) {
         return add_one(count);
     }
     // The insertion fails if another CPU has just inserted the same key.
-    if DROPS.insert(key, 1, u64::from(BPF_NOEXIST)).is_err()
-        && let Some(count) = DROPS.get_ptr_mut(key)
+    if DROPS.insert(&key, &1, u64::from(BPF_NOEXIST)).is_err()
+        && let Some(count) = DROPS.get_ptr_mut(&key)
     {
         add_one(count);
     }
@@ -189,7 +189,7 @@ fn count_drop(header: &SegmentHeader, reason: u32) {
 #[inline(always)]
 fn take_allowance(netns: u32, now: u64) -> bool {
     let second = now / SECOND_NS;
-    if let Some(allowance) = ALLOWANCES.get_ptr_mut(netns) {
+    if let Some(allowance) = ALLOWANCES.get_ptr_mut(&netns) {
         // SAFETY: `allowance` points to an entry of a map. Each field is one machine word, so a race between CPUs
         // cannot leave a field half written.
         unsafe {
@@ -201,7 +201,7 @@ fn take_allowance(netns: u32, now: u64) -> bool {
             return (*allowance).emitted <= MAX_EVENTS_PER_SECOND;
         }
     }
-    let _ = ALLOWANCES.insert(netns, DropAllowance { second, emitted: 1 }, u64::from(BPF_ANY));
+    let _ = ALLOWANCES.insert(&netns, &DropAllowance { second, emitted: 1 }, u64::from(BPF_ANY));
     true
 }
 

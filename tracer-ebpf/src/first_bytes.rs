@@ -22,7 +22,7 @@ use crate::connection::{self, EarlyPayload, TriggerPacket};
 use crate::kernel_structs::tcp_state::{CLOSE, ESTABLISHED, FIN_WAIT1, LISTEN, SYN_SENT};
 use crate::kernel_structs::{Sock, read_thread_id};
 use crate::live_sockets::{self, HTTP2_PREFACE_READ, NewSocket, PAYLOAD_DONE, TrackedSocket};
-use crate::packet::{FirstBytesRecord, TcpSegment, packet_socket, read_words, socket_state, starts_http2};
+use crate::packet::{FirstBytesRecord, RawPacket, TcpSegment, packet_socket, read_words, socket_state, starts_http2};
 use crate::ring::{self, EventContext};
 use crate::{closing, dialogue, dials, dns, drops, is_idle, older, scope};
 
@@ -43,7 +43,7 @@ const MEDIUM: usize = 640;
 
 #[cgroup_skb(egress)]
 pub fn first_bytes_sent(ctx: SkBuffContext) -> i32 {
-    if !is_idle() && !follow_usual(&ctx, direction::SENT) && follow_sent(ctx.skb.skb) != 0 {
+    if !is_idle() && !follow_usual(&ctx, direction::SENT) && follow_sent(ctx.raw()) != 0 {
         dns::jump_to_sent(&ctx);
     }
     PASS
@@ -51,7 +51,7 @@ pub fn first_bytes_sent(ctx: SkBuffContext) -> i32 {
 
 #[cgroup_skb(ingress)]
 pub fn first_bytes_received(ctx: SkBuffContext) -> i32 {
-    if !is_idle() && !follow_usual(&ctx, direction::RECEIVED) && follow_received(ctx.skb.skb) != 0 {
+    if !is_idle() && !follow_usual(&ctx, direction::RECEIVED) && follow_received(ctx.raw()) != 0 {
         dns::jump_to_received(&ctx);
     }
     PASS
@@ -90,7 +90,7 @@ fn follow_usual(ctx: &SkBuffContext, direction: u32) -> bool {
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn follow_sent(packet: *mut __sk_buff) -> u32 {
-    let ctx = &SkBuffContext::new(packet);
+    let ctx = &SkBuffContext::from_raw(packet);
     if let Some(segment) = TcpSegment::parse(ctx) {
         note_sent(ctx, segment);
     }
@@ -100,7 +100,7 @@ extern "C" fn follow_sent(packet: *mut __sk_buff) -> u32 {
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn follow_received(packet: *mut __sk_buff) -> u32 {
-    let ctx = &SkBuffContext::new(packet);
+    let ctx = &SkBuffContext::from_raw(packet);
     if let Some(segment) = TcpSegment::parse(ctx) {
         note_received(ctx, segment);
     }
@@ -174,7 +174,7 @@ fn note_syn(ctx: &SkBuffContext, segment: TcpSegment) {
     // An entry with another sequence number is from an earlier connect(2) on this socket.
     let sequence = live_sockets::find(cookie).map(|socket| socket.next_sequence[direction::SENT as usize]);
     if sequence.is_none_or(|known| known != 0 && known != segment.sequence) {
-        adopt_connecting(ctx.skb.skb, cookie);
+        adopt_connecting(ctx.raw(), cookie);
     }
     if let Some(socket) = live_sockets::find(cookie) {
         if segment.length == 0 {
@@ -194,7 +194,7 @@ fn note_syn(ctx: &SkBuffContext, segment: TcpSegment) {
 #[unsafe(no_mangle)]
 #[inline(never)]
 extern "C" fn adopt_connecting(packet: *mut __sk_buff, cookie: u64) -> u32 {
-    let Some(sk) = Sock::from_cgroup_context(packet_socket(&SkBuffContext::new(packet)).cast()) else { return 0 };
+    let Some(sk) = Sock::from_cgroup_context(packet_socket(&SkBuffContext::from_raw(packet)).cast()) else { return 0 };
     let (tcp, mut dialled) = (sk.into_tcp(), DialBody { address: [0; 2], port: 0, has_failed: 0 });
     dials::take_dial(cookie, &raw mut dialled);
     // Only the first SYN has the time and the thread of its connect.

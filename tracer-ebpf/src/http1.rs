@@ -12,7 +12,7 @@ use crate::answers::{DONE, MORE, Payload, Step, open_requests, ticks_since};
 use crate::http1_head::{self, SuccessHead, is_content_length, is_transfer_encoding, parse_status, spread};
 use crate::last_sent::read_once;
 use crate::live_sockets::TrackedSocket;
-use crate::packet::{PayloadSpan, is_method};
+use crate::packet::{PayloadSpan, RawPacket, is_method};
 use crate::{late_http2, waits};
 
 /// The length of `HTTP/1.1 200`.
@@ -39,7 +39,7 @@ pub fn follow_usual(payload: &mut Payload<'_>, is_in_order: bool) -> bool {
         }
         let read = |own: &mut Payload<'_>| {
             let waiting = open_requests(&own.socket.dialogue).into();
-            http1_head::read_success(own.ctx.skb.skb, own.socket.cookie, offset, length, waiting)
+            http1_head::read_success(own.ctx.raw(), own.socket.cookie, offset, length, waiting)
         };
         let Some(head) = SuccessHead::unpack(read_once(payload, read)) else { return false };
         let emits_answers = payload.emits_answers();
@@ -77,7 +77,7 @@ pub fn follow(payload: &mut Payload<'_>, is_in_order: bool) {
     if payload.socket.dialogue.protocol == protocol::UNKNOWN {
         payload.socket.dialogue.answer_part = NONE;
         let (PayloadSpan { sequence, offset, length }, at) = (payload.segment, position(payload));
-        let (packet, rest) = (payload.ctx.skb.skb, length.wrapping_sub(at));
+        let (packet, rest) = (payload.ctx.raw(), length.wrapping_sub(at));
         late_http2::detect_late_http2(packet, payload.socket, sequence.wrapping_add(at), offset + at, rest);
     } else if payload.socket.dialogue.answer_part == STATUS || position(payload) < payload.segment.length {
         payload.socket.dialogue.answer_part = NONE;

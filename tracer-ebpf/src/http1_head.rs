@@ -7,7 +7,7 @@ use aya_ebpf::programs::SkBuffContext;
 use tracer_common::dialogue::answer_part::{BODY, CHUNK_SIZE, NONE, STATUS};
 
 use crate::answers::{AGAIN, take_four};
-use crate::packet::PayloadSpan;
+use crate::packet::{PayloadSpan, RawPacket};
 
 /// A longer head, or one with more than about 12 lines, is left to the module `http1`.
 const MAX_HEAD: usize = 512;
@@ -96,7 +96,8 @@ pub extern "C" fn read_success(packet: *mut __sk_buff, cookie: u64, offset: u32,
     unsafe {
         (&raw mut (*copy).cookie).write_volatile(cookie);
         let span = PayloadSpan { sequence: 0, offset, length };
-        let Some(length) = span.copy::<MAX_HEAD>(&SkBuffContext::new(packet), (&raw mut (*copy).words).cast()) else {
+        let Some(length) = span.copy::<MAX_HEAD>(&SkBuffContext::from_raw(packet), (&raw mut (*copy).words).cast())
+        else {
             return 0;
         };
         if !matches!(parse_status(read_at(copy, 0)), 200..=203 | 205..=303 | 305..=399) {

@@ -19,7 +19,7 @@ use crate::http2_frame::{FRAME_HEADER, Frame};
 use crate::http2_streams::{ASKED, BEGUN, EPOCH, Stream};
 use crate::http2_window::{Window, read_constant_block};
 use crate::live_sockets::{TrackedSocket, argument};
-use crate::packet::PayloadSpan;
+use crate::packet::{PayloadSpan, RawPacket};
 use crate::{missed_frames, ring, waits};
 
 pub const PREFACE_LENGTH: u32 = 24;
@@ -117,14 +117,14 @@ impl Step for NextFrame {
         // A step costs as much as a frame, so it takes the frames of a whole call.
         let found = take_four(
             #[inline(always)]
-            || match read_http2(payload.ctx.skb.skb, payload.socket, piece, payload.direction, payload.now) {
-                HEAD => check_head(payload.ctx.skb.skb, payload.socket, piece),
+            || match read_http2(payload.ctx.raw(), payload.socket, piece, payload.direction, payload.now) {
+                HEAD => check_head(payload.ctx.raw(), payload.socket, piece),
                 found => found,
             },
         );
         if found == PIECE {
-            let is_emitted = emit_http2(payload.ctx.skb.skb, payload.socket, piece);
-            finish_piece(payload.ctx.skb.skb, payload.socket, piece, is_emitted);
+            let is_emitted = emit_http2(payload.ctx.raw(), payload.socket, piece);
+            finish_piece(payload.ctx.raw(), payload.socket, piece, is_emitted);
         } else if found == GIVEN_UP {
             give_up_stream(payload.socket, piece.body.waited);
         }
@@ -163,7 +163,7 @@ extern "C" fn read_http2(
     now: u32,
 ) -> u32 {
     let (Some(socket), Some(piece)) = (argument(socket), argument(piece)) else { return NOTHING };
-    let (ctx, segment) = (SkBuffContext::new(packet), piece.segment);
+    let (ctx, segment) = (SkBuffContext::from_raw(packet), piece.segment);
     read_next(&mut Payload { ctx, socket, segment, direction, now, begins_turn: false }, piece)
 }
 
@@ -172,7 +172,7 @@ extern "C" fn read_http2(
 #[inline(never)]
 extern "C" fn check_head(packet: *mut __sk_buff, socket: *mut TrackedSocket, piece: *mut FramePiece) -> u32 {
     let (Some(socket), Some(piece)) = (argument(socket), argument(piece)) else { return NOTHING };
-    let (ctx, segment, direction) = (SkBuffContext::new(packet), piece.segment, piece.body.direction);
+    let (ctx, segment, direction) = (SkBuffContext::from_raw(packet), piece.segment, piece.body.direction);
     let payload = Payload { ctx, socket, segment, direction, now: 0, begins_turn: false };
     if read_constant_block(&payload, piece.start, piece.body.frame_left) == Some(STATUS_OK) { FRAME } else { PIECE }
 }
@@ -181,7 +181,7 @@ extern "C" fn check_head(packet: *mut __sk_buff, socket: *mut TrackedSocket, pie
 #[inline(never)]
 extern "C" fn emit_http2(packet: *mut __sk_buff, socket: *mut TrackedSocket, piece: *mut FramePiece) -> u32 {
     let (Some(socket), Some(piece)) = (argument(socket), argument(piece)) else { return 0 };
-    let (ctx, segment, direction) = (SkBuffContext::new(packet), piece.segment, piece.body.direction);
+    let (ctx, segment, direction) = (SkBuffContext::from_raw(packet), piece.segment, piece.body.direction);
     let mut payload = Payload { ctx, socket, segment, direction, now: 0, begins_turn: false };
     emit_piece(&mut payload, &piece.body, piece.start).into()
 }
@@ -201,7 +201,7 @@ extern "C" fn finish_piece(
     if body.frame_kind == REFUSAL {
         return 0;
     }
-    let (ctx, direction) = (SkBuffContext::new(packet), body.direction);
+    let (ctx, direction) = (SkBuffContext::from_raw(packet), body.direction);
     let payload = Payload { ctx, socket, segment: *segment, direction, now: 0, begins_turn: false };
     payload.socket.reader.unsent = body.frame_left - measure_piece(&payload, body, *start);
     let is_block = body.frame_kind == HEADERS && body.frame_flags & !END_STREAM == END_HEADERS;

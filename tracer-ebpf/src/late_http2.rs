@@ -12,7 +12,7 @@ use crate::http2::{MESSAGE_PREFIX, PREFACE_LENGTH};
 use crate::http2_frame::{FRAME_HEADER, Frame};
 use crate::kernel_structs::is_accepted_at;
 use crate::live_sockets::{TrackedSocket, argument};
-use crate::packet::read_words;
+use crate::packet::{RawPacket, read_words};
 
 /// Sets the socket's protocol if this payload shows it, and returns the protocol.
 #[unsafe(no_mangle)]
@@ -24,7 +24,7 @@ pub extern "C" fn detect_late_http2(
     offset: u32,
     length: u32,
 ) -> u32 {
-    let (ctx, Some(socket)) = (&SkBuffContext::new(packet), argument(socket)) else { return 0 };
+    let (ctx, Some(socket)) = (&SkBuffContext::from_raw(packet), argument(socket)) else { return 0 };
     let TrackedSocket { dialogue, reader, address, .. } = socket;
     if dialogue.has_answered == 0 {
         if begins_with_frames(ctx, offset, length)

@@ -300,7 +300,7 @@ impl NewSocket {
         }
         count.add(1);
         // SAFETY: an entry of a map.
-        Some(unsafe { self.fill(OVERFLOW.get_ptr_mut(key)?, cookie) })
+        Some(unsafe { self.fill(OVERFLOW.get_ptr_mut(&key)?, cookie) })
     }
 
     /// Returns an entry that no lookup finds. Only the program on state changes may call this.
@@ -371,7 +371,7 @@ pub fn find(cookie: u64) -> Option<&'static mut TrackedSocket> {
     }
     // SAFETY: as in `find_in_array`.
     unsafe {
-        let entry = if OVERFLOW_COUNT.read() == 0 { None } else { OVERFLOW.get_ptr_mut(cookie) }?;
+        let entry = if OVERFLOW_COUNT.read() == 0 { None } else { OVERFLOW.get_ptr_mut(&cookie) }?;
         ((&raw const (*entry).cookie).read_volatile() == cookie).then(|| &mut *entry)
     }
 }
@@ -381,7 +381,7 @@ pub fn find(cookie: u64) -> Option<&'static mut TrackedSocket> {
 pub fn may_have_entry(cookie: u64) -> bool {
     // SAFETY: as in `find_in_array`.
     let own = slot(cookie).map_or(0, |slot| unsafe { (&raw const (*slot).cookie).read_volatile() });
-    own == cookie || own == BUSY || OVERFLOW.get_ptr(cookie).is_some()
+    own == cookie || own == BUSY || OVERFLOW.get_ptr(&cookie).is_some()
 }
 
 /// Returns the entry of a socket, without making the kernel assign a cookie.
@@ -417,16 +417,16 @@ extern "C" fn insert_overflow(key: *mut u64, netns: u32) -> u32 {
     // SAFETY: a reference is valid. Linux 6.1 takes a key only from the stack.
     let key = unsafe { (&raw const *key).read_volatile() };
     // SAFETY: an aligned word of a map.
-    let own = OVERFLOW_BY_NS.get_ptr(netns).map_or(0, |own| unsafe { own.read_volatile() });
+    let own = OVERFLOW_BY_NS.get_ptr(&netns).map_or(0, |own| unsafe { own.read_volatile() });
     // The count can fall below 0. When `OVERFLOW_BY_NS` is full, it evicts a namespace, whose count later starts again
     // from 0. Sockets that were inserted before the eviction still subtract one when they close.
     let own = own.cast_signed().max(0).cast_unsigned();
     let has_room = own < MAX_SHARE * u64::from(MAX_OVERFLOW.load()).saturating_sub(count_hashed());
-    if !has_room || OVERFLOW.insert(key, blank, u64::from(BPF_NOEXIST)).is_err() {
+    if !has_room || OVERFLOW.insert(&key, blank, u64::from(BPF_NOEXIST)).is_err() {
         return 0;
     }
     add_to_share(1, netns);
-    if OVERFLOW_KEYS.insert(key, 0, u64::from(BPF_NOEXIST)).is_err() {
+    if OVERFLOW_KEYS.insert(&key, &0, u64::from(BPF_NOEXIST)).is_err() {
         MISSING_KEYS.add(1);
     }
     1
@@ -450,13 +450,13 @@ pub fn remove(cookie: u64) {
 
 #[inline(always)]
 fn remove_hashed(key: u64, count: &SharedWord) {
-    let Some(socket) = OVERFLOW.get_ptr(key) else { return };
+    let Some(socket) = OVERFLOW.get_ptr(&key) else { return };
     // SAFETY: memory of a map, as in `find`.
     let netns = unsafe { (&raw const (*socket).info.netns).read_volatile() };
-    if OVERFLOW.remove(key).is_ok() {
+    if OVERFLOW.remove(&key).is_ok() {
         count.add(u64::MAX);
         add_to_share(u64::MAX, netns);
-        if OVERFLOW_KEYS.remove(key).is_err() {
+        if OVERFLOW_KEYS.remove(&key).is_err() {
             MISSING_KEYS.add(u64::MAX);
         }
     }
@@ -465,11 +465,11 @@ fn remove_hashed(key: u64, count: &SharedWord) {
 /// Adds `by` to a network namespace's number of overflow entries. `u64::MAX` subtracts one.
 #[inline(always)]
 fn add_to_share(by: u64, netns: u32) {
-    if let Some(own) = OVERFLOW_BY_NS.get_ptr_mut(netns) {
+    if let Some(own) = OVERFLOW_BY_NS.get_ptr_mut(&netns) {
         // SAFETY: an aligned word of a map's value.
         unsafe { ring::atomic_add(own, by) };
     } else if by == 1 {
-        let _ = OVERFLOW_BY_NS.insert(netns, 1, u64::from(BPF_NOEXIST));
+        let _ = OVERFLOW_BY_NS.insert(&netns, &1, u64::from(BPF_NOEXIST));
     }
 }
 
@@ -490,7 +490,7 @@ pub fn find_older(address: u64) -> Option<&'static mut TrackedSocket> {
         return None;
     }
     // SAFETY: memory of a map, as in `find`.
-    OVERFLOW.get_ptr_mut(address).and_then(|socket| unsafe { socket.as_mut() }).filter(|socket| socket.cookie != 0)
+    OVERFLOW.get_ptr_mut(&address).and_then(|socket| unsafe { socket.as_mut() }).filter(|socket| socket.cookie != 0)
 }
 
 /// Removes an entry from whichever map has it.

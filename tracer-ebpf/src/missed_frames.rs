@@ -10,7 +10,7 @@ use tracer_common::dialogue::frame::{DATA, PING, SETTINGS, WINDOW_UPDATE};
 
 use crate::http2_frame::{FRAME_HEADER, Frame};
 use crate::live_sockets::{TrackedSocket, argument};
-use crate::packet::read_words;
+use crate::packet::{RawPacket, read_words};
 
 const HOLE_BEGUN: u16 = 1;
 const HOLE_ENDED: u16 = 2;
@@ -72,7 +72,7 @@ pub extern "C" fn fill_hole(
 ) -> u32 {
     /// A segment of 64 KiB has this many DATA frames of the usual size.
     const MAX_FRAMES: u32 = 5;
-    let (ctx, Some(socket)) = (&SkBuffContext::new(packet), argument(socket)) else { return 0 };
+    let (ctx, Some(socket)) = (&SkBuffContext::from_raw(packet), argument(socket)) else { return 0 };
     for _ in 0..MAX_FRAMES {
         let hole = socket.dialogue.body_left;
         let at = (hole as u32).wrapping_sub(sequence);

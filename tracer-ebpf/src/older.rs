@@ -9,7 +9,7 @@ use tracer_common::{OpenBody, kind};
 use crate::kernel_structs::tcp_state::ESTABLISHED;
 use crate::kernel_structs::{is_accepted_at, read_bytes_at};
 use crate::live_sockets::{TrackedSocket, argument};
-use crate::packet::{TcpSegment, is_method, read_words};
+use crate::packet::{RawPacket, TcpSegment, is_method, read_words};
 use crate::ring::{self, EventContext};
 
 /// Returns the value of `Dialogue::client` for the socket at `address`.
@@ -70,7 +70,7 @@ pub extern "C" fn detect_websocket(
     const FULL_SEGMENT: u32 = 536;
     /// A turn can begin within a frame. But other payload also looks like a frame once in some hundred turns.
     const TRUSTED_TURNS: u8 = 16;
-    let ctx = &SkBuffContext::new(packet);
+    let ctx = &SkBuffContext::from_raw(packet);
     let is_client = |socket: &&mut TrackedSocket| socket.dialogue.speaker == socket.dialogue.client;
     let Some(socket) = argument(socket).filter(is_client) else { return 0 };
     let is_frame = read_masked_frame(ctx, offset).is_some_and(|size| {

@@ -6,9 +6,10 @@
 
 use core::ffi::c_void;
 use core::mem::MaybeUninit;
+use core::ptr::NonNull;
 
 use aya_ebpf::EbpfContext;
-use aya_ebpf::bindings::bpf_sock;
+use aya_ebpf::bindings::{__sk_buff, bpf_sock};
 use aya_ebpf::helpers::generated::bpf_skb_load_bytes;
 use aya_ebpf::programs::SkBuffContext;
 use tracer_common::{Event, FirstBytesBody};
@@ -104,7 +105,7 @@ impl TcpSegment {
         const V6: usize = IP6_HEADER as usize;
         // SAFETY: the kernel provides `data` and `data_end` in the context. The verifier rewrites both reads into loads
         // of the pointers to the start and the end of the packet's linear part.
-        let (begin, end) = unsafe { ((*ctx.skb.skb).data as usize, (*ctx.skb.skb).data_end as usize) };
+        let (begin, end) = unsafe { ((*ctx.raw()).data as usize, (*ctx.raw()).data_end as usize) };
         if begin + V4 + size_of::<TcpWords>() <= end {
             // SAFETY: the verifier allows only reads that the checks against `end` cover.
             let byte = |at: usize| unsafe { *((begin + at) as *const u8) };
@@ -245,7 +246,7 @@ pub fn socket_state(ctx: &SkBuffContext) -> i32 {
 #[inline(always)]
 pub fn packet_socket(ctx: &SkBuffContext) -> *mut bpf_sock {
     // SAFETY: the verifier rewrites this into a checked load of the context.
-    unsafe { (*ctx.skb.skb).__bindgen_anon_2.sk }
+    unsafe { (*ctx.raw()).__bindgen_anon_2.sk }
 }
 
 /// Returns whether these four bytes begin a request.
@@ -262,4 +263,23 @@ pub fn is_method(start: u32) -> bool {
         || start == word(*b"OPTI")
         || start == word(*b"PATC")
         || start == word(*b"CONN")
+}
+
+/// Converts between aya's context and the kernel's pointer, which helpers and global functions take.
+pub trait RawPacket {
+    fn from_raw(packet: *mut __sk_buff) -> Self;
+    fn raw(&self) -> *mut __sk_buff;
+}
+
+impl RawPacket for SkBuffContext {
+    #[inline(always)]
+    fn from_raw(packet: *mut __sk_buff) -> Self {
+        // SAFETY: the verifier accepts only the program's context for an argument of this type, and that is never null.
+        Self::new(unsafe { NonNull::new_unchecked(packet) })
+    }
+
+    #[inline(always)]
+    fn raw(&self) -> *mut __sk_buff {
+        self.as_ptr().cast()
+    }
 }

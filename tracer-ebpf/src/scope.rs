@@ -194,13 +194,13 @@ fn find_place(sk: Sock) -> u8 {
 #[inline(always)]
 pub fn cgroup_place(id: u64) -> u8 {
     // SAFETY: a byte of a map.
-    CGROUPS.get_ptr(id).map_or(cgroup_scope::UNKNOWN, |place| unsafe { place.read_volatile() })
+    CGROUPS.get_ptr(&id).map_or(cgroup_scope::UNKNOWN, |place| unsafe { place.read_volatile() })
 }
 
 #[inline(always)]
 fn namespace_place(cookie: u64) -> u8 {
     // SAFETY: a byte of a map.
-    NAMESPACES.get_ptr(cookie).map_or(cgroup_scope::UNKNOWN, |place| unsafe { place.read_volatile() })
+    NAMESPACES.get_ptr(&cookie).map_or(cgroup_scope::UNKNOWN, |place| unsafe { place.read_volatile() })
 }
 
 /// Remembers the node of the socket's network namespace. One socket of this node outweighs all others, because a
@@ -220,9 +220,9 @@ fn note_namespace(sk: Sock, place: u8) {
     }
     let known = namespace_place(cookie);
     if is_other && known == cgroup_scope::UNKNOWN {
-        let _ = NAMESPACES.insert(cookie, cgroup_scope::OTHER_NODE, u64::from(BPF_NOEXIST));
+        let _ = NAMESPACES.insert(&cookie, &cgroup_scope::OTHER_NODE, u64::from(BPF_NOEXIST));
     } else if !is_other && known != cgroup_scope::NODE {
-        let _ = NAMESPACES.insert(cookie, cgroup_scope::NODE, u64::from(BPF_ANY));
+        let _ = NAMESPACES.insert(&cookie, &cgroup_scope::NODE, u64::from(BPF_ANY));
     }
 }
 
@@ -249,5 +249,5 @@ fn has_address(one: &[u8; 16], other: &[u8; 16]) -> bool {
 #[inline(always)]
 pub fn has_prefix_of(address: &[u8; 16]) -> bool {
     const WHOLE_ADDRESS: u32 = 128;
-    SCOPE.get(Key::new(WHOLE_ADDRESS, *address)).is_some()
+    SCOPE.get(&Key::new(WHOLE_ADDRESS, *address)).is_some()
 }

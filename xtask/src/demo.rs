@@ -194,7 +194,7 @@ fn verdict_table(rows: Vec<[String; 4]>, width: u16) -> Table {
 
 fn terminal_width() -> u16 {
     let size = Command::new("stty").arg("size").stdin(Stdio::inherit()).stderr(Stdio::null()).output();
-    let size = size.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+    let size = size.map_or_default(|output| String::from_utf8_lossy(&output.stdout).into_owned());
     size.split_whitespace()
         .nth(1)
         .and_then(|columns| columns.parse().ok())

@@ -5,7 +5,6 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 
-use crate::setup::rust_tools::FUZZ_TOOLCHAIN;
 use crate::setup::{self, Part};
 use crate::shell;
 use crate::test_programs::Tally;
@@ -53,9 +52,9 @@ fn run_fuzz_target(workspace: &Workspace, target: &str, seconds: u32) -> Result<
 
 /// Returns a `cargo fuzz` command. It uses no sanitizer, because a sanitizer looks for memory errors,
 /// and the fuzzed decoders have no unsafe code that could cause them. Without a sanitizer, the fuzzer still detects
-/// panics, excessive memory use and timeouts.
+/// panics, excessive memory use and timeouts, and it needs no nightly compiler.
 fn cargo_fuzz(workspace: &Workspace, subcommand: &str, seconds: u32) -> Command {
-    let mut cargo = workspace.cargo(&[&format!("+{FUZZ_TOOLCHAIN}"), "fuzz"]);
+    let mut cargo = workspace.cargo(&["fuzz"]);
     let folder = workspace.root().join(FOLDER);
     if seconds < MIN_OPTIMIZED_SECONDS {
         // The settings in this folder turn that optimization off.

@@ -295,7 +295,7 @@ fn add_breaks(mut findings: Vec<Finding>, calls: &[AffectedCall]) -> Vec<Finding
                 finding.about.clone_from(&line.about);
             }
         } else if breaks && !has_error {
-            let why = line.why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+            let why = line.why.as_ref().map_or_default(|why| format!(": {why}"));
             let message = format!("The change breaks {}{why}.", line.describe());
             let finding = Finding {
                 check: line.check.clone(),

@@ -236,7 +236,7 @@ impl ExplainAnswer {
             CandidatePath { reply: path.reply.filter(|_| !has_ztunnel || path.hop.is_some()), ..path }
         };
         let only = outcomes.first().filter(|_| candidate_paths.is_empty()).map(to_path);
-        let (hop, gateways, reply) = only.map(|only| (only.hop, only.gateways, only.reply)).unwrap_or_default();
+        let (hop, gateways, reply) = only.map_or_default(|only| (only.hop, only.gateways, only.reply));
         Self {
             version: Code::Borrowed(VERSION),
             id: Value::Null,

@@ -303,7 +303,7 @@ impl Fixes {
     /// [`Self::for_calls`], or else that of the first call.
     pub fn advice_for_calls(&self, calls: &[usize]) -> Advice {
         let repairs = calls.iter().filter_map(|call| self.repairs.get(*call));
-        repairs.min_by_key(|repair| repair.patched.is_none()).map(|repair| repair.advice.clone()).unwrap_or_default()
+        repairs.min_by_key(|repair| repair.patched.is_none()).map_or_default(|repair| repair.advice.clone())
     }
 
     pub fn to_line(&self) -> JsonLine {
@@ -392,7 +392,7 @@ fn describe_manager(fact: &Fact) -> Option<String> {
     };
     Some(match manager.as_ref()? {
         Manager::Helm(release) => {
-            let release = release.as_ref().map(|release| format!(" (release {release})")).unwrap_or_default();
+            let release = release.as_ref().map_or_default(|release| format!(" (release {release})"));
             format!(
                 "Helm{release} owns {object}, and an upgrade can revert this patch; also change the chart or its values."
             )

@@ -159,6 +159,12 @@ mod tests {
     }
 
     #[test]
+    fn a_number_may_have_quotes() {
+        let table = Applications::default().with_entries(&ENTRY.replace("7777", "'7777'")).unwrap();
+        assert_eq!(table.ports_with(7777).count(), 1);
+    }
+
+    #[test]
     fn a_shared_number_keeps_its_usual_meaning() {
         let table = Applications::built_in();
         for (number, name) in [(9100, "Prometheus"), (8080, "HTTP")] {

@@ -60,7 +60,7 @@ fn write_table<'a>(document: &mut String, flags: impl Iterator<Item = &'a Arg>) 
         if index == 0 {
             writeln!(document, "\n| flag | meaning | default |\n|---|---|---|")?;
         }
-        let short = flag.get_short().map(|short| format!("-{short}, ")).unwrap_or_default();
+        let short = flag.get_short().map_or_default(|short| format!("-{short}, "));
         let (meaning, default) = describe_flag(flag);
         let cells = [format!("`{short}{flag}`"), meaning, default].map(|cell| cell.replace('|', "\\|"));
         writeln!(document, "| {} |", cells.join(" | "))?;
@@ -70,7 +70,7 @@ fn write_table<'a>(document: &mut String, flags: impl Iterator<Item = &'a Arg>) 
 
 /// Returns the meaning of a flag, and its default.
 fn describe_flag(flag: &Arg) -> (String, String) {
-    let help = flag.get_help().map(ToString::to_string).unwrap_or_default();
+    let help = flag.get_help().map_or_default(ToString::to_string);
     // A default that is not a value, such as "the host's name", is part of the help text.
     let described = help.split_once(" [default: ").and_then(|(before, rest)| Some((before, rest.split_once(']')?)));
     let (text, mut default) = match described {
@@ -99,7 +99,7 @@ fn describe_flag(flag: &Arg) -> (String, String) {
 }
 
 fn to_markdown(text: Option<&impl ToString>) -> String {
-    text.map(|text| escape_text(&text.to_string())).unwrap_or_default()
+    text.map_or_default(|text| escape_text(&text.to_string()))
 }
 
 /// Converts a help text to Markdown. Flags and addresses become code, and the names of pages become links.

@@ -34,7 +34,7 @@ fn write_replies(out: &mut String) -> fmt::Result {
             let details =
                 join(row.details.split(", ").filter(|name| !name.is_empty()).map(|name| format!("`{name}`")), ", ");
             let statuses = join(row.statuses.iter().map(u16::to_string), ", ");
-            let flag = row.flag.map(|flag| format!("`{flag}`")).unwrap_or_default();
+            let flag = row.flag.map_or_default(|flag| format!("`{flag}`"));
             let needs = join(row.needs.iter().map(|feature| describe_feature(*feature).to_owned()), " or ");
             writeln!(
                 out,
@@ -91,10 +91,7 @@ fn describe_feature(feature: Feature) -> &'static str {
 
 fn describe_naming(naming: Naming) -> String {
     let link = |reason: Reason, cause: Option<Cause>| {
-        format!(
-            "[`{reason}`](reasons.md#{reason}){}",
-            cause.map(|cause| format!(", cause `{cause}`")).unwrap_or_default()
-        )
+        format!("[`{reason}`](reasons.md#{reason}){}", cause.map_or_default(|cause| format!(", cause `{cause}`")))
     };
     match naming {
         Naming::Named(reason, cause) => link(reason, cause),

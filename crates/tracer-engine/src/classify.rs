@@ -270,11 +270,11 @@ impl Classifier {
                 let upstream = flow.upstream.last().and_then(|leg| leg.client.as_ref());
                 let upstream = upstream.map(|client| client.socket.remote);
                 let sends = calls::first_payload(flow, &evidence);
-                calls::from_source(index, flow, sends, upstream).map_or_else(Calls::new, |call| Calls::from_buf([call]))
+                calls::from_source(index, flow, sends, upstream).map_or_else(Calls::new, |call| Calls::from([call]))
             }
             Reporter::Destination => calls::from_destination(index, flow, &evidence),
         };
-        let outcomes: SmallVec<[_; 2]> = calls.iter().map(|call| self.cache.outcomes(index, call, as_of)).collect();
+        let outcomes: SmallVec<_, 2> = calls.iter().map(|call| self.cache.outcomes(index, call, as_of)).collect();
         responder::name_responder(index, flow, &outcomes, as_of, &mut evidence);
         if flow.root.closed_at().is_some() && !flow.root.has_server_payload() {
             let by_server = evidence.iter().any(|piece| matches!(piece, Evidence::EndedUnanswered { .. }));
@@ -343,7 +343,7 @@ pub struct FlowAnalysis<'a, 'v> {
     hints: DeviationHints,
     calls: Calls,
     /// The outcomes of each call.
-    outcomes: SmallVec<[Arc<[Outcome]>; 2]>,
+    outcomes: SmallVec<Arc<[Outcome]>, 2>,
     /// Whether the facts show no owner for the client's or the server's address. Always false if the server sent
     /// payload.
     has_unknown_endpoint: bool,

@@ -227,7 +227,7 @@ impl Responder {
     }
 }
 
-pub type EvidenceList<'a> = SmallVec<[Evidence<'a>; 8]>;
+pub type EvidenceList<'a> = SmallVec<Evidence<'a>, 8>;
 
 impl Evidence<'_> {
     /// Returns whether a verdict can rest on this evidence. If a flow has no decisive evidence, the engine waits for
@@ -433,7 +433,7 @@ fn describe_response(from: Responder, head: HttpResponse) -> Cow<'static, str> {
 
 /// Returns a colon and the short form of Envoy's phrase, or nothing if the body has none.
 pub(crate) fn describe_body(body: Option<ResponseBody>) -> String {
-    body.filter(|body| body.is_phrase()).map(|phrase| format!(": {}", phrase.short_form())).unwrap_or_default()
+    body.filter(|body| body.is_phrase()).map_or_default(|phrase| format!(": {}", phrase.short_form()))
 }
 
 pub(crate) fn describe_failure(error: ConnectError, by_proxy: bool) -> (EvidenceKind, Cow<'static, str>) {

@@ -29,7 +29,7 @@ const MAX_CLIENTS: usize = 4096;
 
 const EVIDENCE: &str = "connect() failed before any SYN";
 
-type Addresses = SmallVec<[IpAddr; 2]>;
+type Addresses = SmallVec<IpAddr, 2>;
 
 #[derive(Debug, Default)]
 pub(crate) struct FailedDials {

@@ -111,7 +111,7 @@ pub struct FlowTable {
     events_lost: u64,
     shed: ShedNamespaces,
     /// The ports of listeners that were open before the tracer started, with the listeners' network namespaces.
-    older_listeners: FxHashMap<u16, SmallVec<[NetNs; 2]>>,
+    older_listeners: FxHashMap<u16, SmallVec<NetNs, 2>>,
     /// An index into `reported`. The search for the next flow to evict begins there.
     eviction_cursor: usize,
 }
@@ -447,7 +447,7 @@ impl FlowTable {
     /// Returns whether an [adopted](LegSocket::adopted) socket is the client or the server. The listeners that were
     /// open before the tracer started show which port is the server's.
     fn side_by_listeners(&self, socket: &Socket) -> Option<Side> {
-        let is_in_netns = |listeners: &SmallVec<[NetNs; 2]>| listeners.contains(&socket.owner.netns);
+        let is_in_netns = |listeners: &SmallVec<NetNs, 2>| listeners.contains(&socket.owner.netns);
         if self.older_listeners.get(&socket.local.port).is_some_and(is_in_netns) {
             return Some(Side::Server);
         }

@@ -10,7 +10,6 @@ use crate::record::{
 };
 use crate::socket::{DroppedSegment, Segment};
 use rustc_hash::FxHashMap;
-use smallvec::smallvec;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,7 +83,7 @@ impl PolicyJudge {
     /// Corrects the verdict of a failed connect that a policy denies, or notes that a denied connection worked.
     pub(crate) fn judge(&mut self, index: &Index, record: &mut FlowRecord) {
         if lacks_service_port(index, record) {
-            record.verdict.causes = Causes::from_slice(&[Cause::PortNotInService]);
+            record.verdict.causes = Causes::from([Cause::PortNotInService]);
             return;
         }
         if !index.may_have_network_policies() || blame_http_rule(index, record) {
@@ -157,14 +156,14 @@ fn set_denied(record: &mut FlowRecord, side: &SideCheck<'_>, details: String) {
     record.verdict = Verdict {
         class: Class::Rejected,
         reason: Some(reason),
-        causes: Causes::from_slice(&[cause]),
+        causes: Causes::from([cause]),
         kernel: None,
         security: Security::Unknown,
         basis: Basis::Observed,
         candidates: Vec::new(),
     };
     record.ended_at = Some(Component::Network);
-    record.simulation.remaining = smallvec![CandidateReason { reason, cause: Some(cause) }];
+    record.simulation.remaining = [CandidateReason { reason, cause: Some(cause) }].into();
     let failure = record.failure.get_or_insert_with(|| Box::new(Failure::without_answer(record.simulation.as_of)));
     (failure.details, failure.denied_by) = (details, side.find_denying_field().map(|field| field.to_string()));
 }

@@ -218,8 +218,8 @@ pub struct Simulation {
     /// The simulated calls. There is exactly one if the source's sockets were seen. If only the destination's sockets
     /// were seen, the address that the client connected to is unknown: it could be the pod's IP or a Service's IP. In
     /// that case, there is at least one call for each possible address. Empty if no socket was seen.
-    pub calls: SmallVec<[Call; 1]>,
-    pub remaining: SmallVec<[CandidateReason; 2]>,
+    pub calls: SmallVec<Call, 1>,
+    pub remaining: SmallVec<CandidateReason, 2>,
 }
 
 /// The end of a flow, with its byte counts.

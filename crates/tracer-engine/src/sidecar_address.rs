@@ -139,7 +139,7 @@ pub(crate) fn record_at_source(
         drops: Vec::new(),
         events_lost: 0,
         proxy_logs: Vec::new(),
-        simulation: Simulation { as_of: at, calls: SmallVec::from_buf([call]), remaining: SmallVec::new() },
+        simulation: Simulation { as_of: at, calls: SmallVec::from([call]), remaining: SmallVec::new() },
         failure: None,
         gateway: None,
         lookup: None,

@@ -346,7 +346,7 @@ pub const MAX_PROTOCOLS: usize = 4;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ClientHello {
     pub sni: Option<Name>,
-    pub alpn: SmallVec<[Name; MAX_PROTOCOLS]>,
+    pub alpn: SmallVec<Name, MAX_PROTOCOLS>,
     /// Whether the bytes that the probes read contained all extensions, and the server name (if any) was readable. If
     /// `true`, an empty `sni` or `alpn` means that the client did not send that extension.
     pub complete: bool,

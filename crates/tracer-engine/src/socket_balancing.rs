@@ -151,7 +151,7 @@ fn correct_causes(index: &Index, classifier: &mut Classifier, record: &mut FlowR
     let can_have_cause = |reason: Reason| has_text(reason) && translated.iter().any(|own| own.reason == reason);
     let find_causes = |reason: Reason| match &untranslated[..] {
         all @ [Outcome { causes, .. }, ..] if all.iter().all(|own| own.reason == reason) => causes.clone(),
-        _ => Causes::from_slice(&[CAUSE]),
+        _ => Causes::from([CAUSE]),
     };
     let verdict = &mut record.verdict;
     if let Some(reason) = verdict.reason.filter(|reason| can_have_cause(*reason)) {
@@ -177,7 +177,7 @@ pub(crate) fn judge_missing_backend(index: &Index, classifier: &mut Classifier, 
     if outcomes.iter().any(|own| matches!(own.reason.class(), Class::MeshRouted | Class::OpaqueTcp))
         && outcomes.iter().all(|own| own.reason != Reason::NoHealthyUpstream)
     {
-        (record.verdict.causes, record.failure) = (Causes::from_slice(&[Cause::SocketLoadBalancing]), None);
+        (record.verdict.causes, record.failure) = (Causes::from([Cause::SocketLoadBalancing]), None);
         name_setting(index, record);
     }
 }

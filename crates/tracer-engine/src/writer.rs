@@ -275,7 +275,7 @@ mod tests {
             let writers = possible_writers(head, proxies, hidden);
             let found = [writers.nearest, writers.behind, writers.application.then_some(App)];
             assert_eq!(found.into_iter().flatten().collect::<Vec<_>>(), expected, "{case}");
-            assert_eq!(writers.only(), Some(expected[0]).filter(|_| expected.len() == 1), "{case}");
+            assert_eq!(writers.only(), (expected.len() == 1).then_some(expected[0]), "{case}");
         }
     }
 }

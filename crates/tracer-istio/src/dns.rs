@@ -63,7 +63,7 @@ fn diagnose_in_cluster(index: &Index, name: &str, namespace: Option<&Name>) -> N
         let mut others: Vec<_> = services.iter().filter(is_meant).collect();
         others.sort_by_key(|other| (name_distance(&key.namespace, &other.namespace).unwrap_or(usize::MAX), *other));
         if !others.is_empty() {
-            let host = host.as_ref().map(|host| format!("{host}.")).unwrap_or_default();
+            let host = host.as_ref().map_or_default(|host| format!("{host}."));
             let names = others.iter().take(MAX_NAMED).map(|other| format!("{host}{}.{}", other.name, other.namespace));
             let names = names.collect::<Vec<_>>().join(" or ");
             let details = format!("There is no Service {key}. Did you mean {names}?");

@@ -43,7 +43,7 @@ impl FormerEndpoints {
             return;
         };
         let Fact::EndpointSlice(known) = &*slice else { return };
-        let addresses = &ready_addresses(known) - &next.map(ready_addresses).unwrap_or_default();
+        let addresses = &ready_addresses(known) - &next.map_or_default(ready_addresses);
         if !addresses.is_empty() {
             if self.0.len() >= MAX_REMOVALS {
                 self.0.pop_front();

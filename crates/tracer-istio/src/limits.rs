@@ -244,7 +244,7 @@ fn is_served_by(index: &Index, service: &RegistryService, pod: &Pod) -> bool {
 
 /// Returns the pod's ports to which this port or node port of the Services leads. The result is empty if the facts do
 /// not show them.
-pub fn target_ports(index: &Index, services: &[ObjectKey], service_port: u16, pod: &Pod) -> SmallVec<[u16; 2]> {
+pub fn target_ports(index: &Index, services: &[ObjectKey], service_port: u16, pod: &Pod) -> SmallVec<u16, 2> {
     let mut targets = SmallVec::new();
     for service in services.iter().filter_map(|key| index.service(key)) {
         let by_node_port = || service.ports.iter().find(|port| port.node_port == Some(service_port));

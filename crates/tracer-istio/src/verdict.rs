@@ -288,7 +288,7 @@ codes! {
 }
 
 /// Causes, the most specific first.
-pub type Causes = SmallVec<[Cause; 3]>;
+pub type Causes = SmallVec<Cause, 3>;
 
 /// The result of a flow or of a simulated call.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]

@@ -103,7 +103,7 @@ impl EventWriter {
         let regarding = find_object(client, warning).await?;
         let name = self.event_name(warning, regarding.uid.as_deref());
         let count = warning.count.try_into().unwrap_or(i32::MAX);
-        let series = EventSeries { count, last_observed_time: MicroTime(warning.last) };
+        let series = EventSeries { count, last_observed_time: to_micro_time(warning.last) };
         let params = PatchParams::default();
         // An empty patch returns the Event, so the role needs no right to read Events.
         match events.patch(&name, &params, &Patch::Merge(json!({}))).await {
@@ -124,7 +124,7 @@ impl EventWriter {
                 namespace: Some(warning.namespace.clone()),
                 ..ObjectMeta::default()
             },
-            event_time: Some(MicroTime(warning.first)),
+            event_time: Some(to_micro_time(warning.first)),
             series: Some(series),
             reporting_controller: Some(CONTROLLER.to_owned()),
             reporting_instance: Some(truncate(&self.node, MAX_INSTANCE_BYTES).to_owned()),
@@ -195,6 +195,11 @@ where
     K: Clone + std::fmt::Debug + serde::de::DeserializeOwned,
 {
     Ok(api.list_metadata(params).await?.items.into_iter().filter_map(|object| object.metadata.uid).collect())
+}
+
+fn to_micro_time(time: Timestamp) -> MicroTime {
+    // Both versions of jiff have the same range.
+    MicroTime(k8s_openapi::jiff::Timestamp::from_microsecond(time.as_microsecond()).unwrap_or_default())
 }
 
 fn event_error(error: kube::Error) -> EventError {

@@ -50,7 +50,7 @@ impl LagLimit {
     /// `lag` is the age of the events that the daemon handles now.
     pub fn set_lag(&mut self, lag: Duration) -> Result<(), MapError> {
         let limit = LAG_LIMITS.iter().find(|(from, _)| lag >= *from).map_or(0, |(_, limit)| *limit);
-        if limit == std::mem::replace(&mut self.current, limit) { Ok(()) } else { self.map.set(0, limit, 0) }
+        if limit == std::mem::replace(&mut self.current, limit) { Ok(()) } else { self.map.set(0, &limit, 0) }
     }
 }
 

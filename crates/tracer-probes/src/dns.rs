@@ -132,9 +132,9 @@ impl DnsReader {
         }
         for one in slow.values() {
             let key = InMap(NameKey { hash: one.label, ..one.key });
-            let mut label = self.maps.labels.get(&key, 0).map(|label| label.0).unwrap_or_default();
+            let mut label = self.maps.labels.get(&key, 0).map_or_default(|label| label.0);
             label.note_miss(one.asked.0);
-            let _ = self.maps.labels.insert(key, InMap(LabelState { missed_at: now.0, ..label }), 0);
+            let _ = self.maps.labels.insert(&key, &InMap(LabelState { missed_at: now.0, ..label }), 0);
         }
         slow.into_values().collect()
     }
@@ -179,7 +179,7 @@ impl NameTable for DnsMaps {
     }
 
     fn state(&self, name: NameKey) -> NameState {
-        self.names.get(&InMap(name), 0).map(|state| state.0).unwrap_or_default()
+        self.names.get(&InMap(name), 0).map_or_default(|state| state.0)
     }
 
     fn is_harmless(&self, name: NameKey) -> bool {
@@ -188,7 +188,7 @@ impl NameTable for DnsMaps {
 
     fn mark_harmless(&mut self, name: NameKey) {
         // Without the entry, the next look-up only costs its records again.
-        let _ = self.harmless.insert(InMap(name), 1, 0);
+        let _ = self.harmless.insert(&InMap(name), &1, 0);
     }
 }
 

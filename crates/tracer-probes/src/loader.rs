@@ -220,7 +220,7 @@ impl HookSet {
             statuses.push(hook.status(state)?);
         }
         // Set the scope before the programs start, so that nothing outside of it is ever reported.
-        let places = Some(take_map(&mut object, "CGROUPS")?).filter(|_| layout.has_cgroup_fields());
+        let places = layout.has_cgroup_fields().then_some(take_map(&mut object, "CGROUPS")?);
         let caches = ScopeCaches {
             version: take_map(&mut object, "SCOPE_VERSION")?,
             skipped: take_map(&mut object, "SKIPPED")?,
@@ -228,7 +228,7 @@ impl HookSet {
         let cgroups = SharedCgroups::new(places, caches, packets, connects, cgroup.ok());
         let scope = TraceScope::open(take_map(&mut object, "SCOPE")?, cgroups.clone(), config)
             .map_err(|error| ProbeError::failed("set the addresses to trace")(error.to_string()))?;
-        active.set(0, 1, 0).map_err(|error| ProbeError::failed("start the probes")(error.to_string()))?;
+        active.set(0, &1, 0).map_err(|error| ProbeError::failed("start the probes")(error.to_string()))?;
         let mut hooks = Self { object: Some(object), active, cgroups, statuses };
         hooks.update_connect_hooks();
         Ok(LoadedProbes { hooks, maps, drops, dns, budgets, lag_limit, scope, open_sockets })
@@ -290,7 +290,7 @@ impl HookSet {
     }
 
     pub(super) fn detach(&mut self) {
-        if let Err(error) = self.active.set(0, 0, 0) {
+        if let Err(error) = self.active.set(0, &0, 0) {
             tracing::warn!("cannot stop all probes at once: {error}; the last flows may lack events");
         }
         self.update_run_stats();
@@ -309,9 +309,6 @@ impl std::fmt::Debug for HookSet {
 /// in `tracer-ebpf`. Loading fails if the object lacks one of the globals.
 fn load_object(config: &ProbeConfig, layout: &KernelLayout) -> Result<Ebpf, ProbeError> {
     let mut loader = EbpfLoader::new();
-    // aya would use the kernel's BTF here for CO-RE relocations, which adapt field offsets to the running kernel. The
-    // probes have no such relocations, because they read the offsets from globals (see `KernelLayout`).
-    loader.btf(None);
     let sockets = config.max_sockets.max(1);
     // The probes keep the tracked sockets in the array `LIVE`. The low bits of a socket's cookie (its ID) select its
     // slot, so the length of the array must be a power of two. If this slot is taken, the socket goes to the map

@@ -84,7 +84,7 @@ impl TraceScope {
     }
 
     fn set_key(&mut self, key: &Key<[u8; 16]>, is_wanted: bool) -> io::Result<()> {
-        if is_wanted { self.trie.insert(key, 1, 0) } else { self.trie.remove(key) }.map_err(io::Error::other)?;
+        if is_wanted { self.trie.insert(key, &1, 0) } else { self.trie.remove(key) }.map_err(io::Error::other)?;
         self.cgroups.lock().forget_verdicts()
     }
 }

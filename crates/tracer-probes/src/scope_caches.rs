@@ -30,7 +30,7 @@ impl ScopeCaches {
     /// Makes the probes judge each untracked socket again.
     pub(super) fn clear(&mut self) -> io::Result<()> {
         // The version comes first, because an old verdict would skip a socket again.
-        self.version.set(0, RandomState::new().hash_one(()), 0).map_err(io::Error::other)?;
+        self.version.set(0, &RandomState::new().hash_one(()), 0).map_err(io::Error::other)?;
         // Each new pod can change the scope, and aya would need a system call for each slot.
         let (count, map) = (self.skipped.len(), self.skipped.map().fd().as_fd().as_raw_fd());
         let keys: Vec<u32> = (0..count).collect();

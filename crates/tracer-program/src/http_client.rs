@@ -41,6 +41,7 @@ pub struct HttpClient {
 impl HttpClient {
     /// Returns a client for the server of `url`. The certificates are read only if the URL begins with `https`.
     pub fn new(url: &Uri, files: &TlsFiles) -> anyhow::Result<Self> {
+        #[expect(deprecated, reason = "the Kubernetes client uses ring, and a second provider would enlarge the image")]
         let versions = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
             .context("cannot use TLS")?;

@@ -37,5 +37,5 @@ pub(crate) fn describe_refusal(error: &str) -> Name {
 fn remove_script(error: &str) -> String {
     let Some((start, rest)) = error.split_once("[string \"") else { return error.to_owned() };
     let line = rest.split("\"]:").skip(1).find_map(|after| after.split_once(':')?.0.parse::<u32>().ok());
-    format!("{start}{}a Lua script", line.map(|line| format!("line {line} of ")).unwrap_or_default())
+    format!("{start}{}a Lua script", line.map_or_default(|line| format!("line {line} of ")))
 }

@@ -115,7 +115,7 @@ impl OutputRecord {
     pub fn line(&self) -> &JsonLine {
         self.line.get_or_init(|| match &self.content {
             OutputContent::Flow(..) | OutputContent::Folded(..) => {
-                self.to_public().map(|record| record.to_line()).unwrap_or_default()
+                self.to_public().map_or_default(|record| record.to_line())
             }
             OutputContent::Lost(at, loss) => loss.to_line(self.epoch.at(*at), &self.origin.node),
             OutputContent::Shed(record) => {

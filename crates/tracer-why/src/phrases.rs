@@ -65,7 +65,7 @@ pub fn describe_verdict(problem: &Problem) -> String {
     if let (None, [only]) = (reason, &candidates[..])
         && problem.class == Class::Rejected.code()
     {
-        let cause = only.cause.as_ref().map(|cause| format!(" ({cause})")).unwrap_or_default();
+        let cause = only.cause.as_ref().map_or_default(|cause| format!(" ({cause})"));
         return format!("possibly {}{cause}", only.reason);
     }
     let candidates = candidates.iter().map(|candidate| &candidate.reason);

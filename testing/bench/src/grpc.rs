@@ -62,6 +62,6 @@ fn measure_paced(mesh: &RunningMesh, daemon: &Daemon, version: usize, report: &m
 }
 
 fn call(mesh: &RunningMesh, calls: u32, rate: Option<u32>) -> Result<Value> {
-    let rate = rate.map(|rate| format!(" --rate={rate}")).unwrap_or_default();
+    let rate = rate.map_or_default(|rate| format!(" --rate={rate}"));
     mesh.call(GRPC, &format!("--calls={calls}{rate}"))
 }

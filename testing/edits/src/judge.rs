@@ -51,9 +51,9 @@ pub fn find_miss(program: &Path, label: EditLabel, folder: &Path) -> Result<Opti
     let first = |list: &str, keys: &[&str]| {
         let words =
             items(&answer[list]).first().map(|item| keys.iter().map(|key| text(&item[key])).collect::<Vec<_>>());
-        words
-            .map(|words| format!("\n    {list} ({}): {:.240}", items(&answer[list]).len(), words.join(" | ")))
-            .unwrap_or_default()
+        words.map_or_default(|words| {
+            format!("\n    {list} ({}): {:.240}", items(&answer[list]).len(), words.join(" | "))
+        })
     };
     let details = if answer.is_null() {
         format!(" {:.400}", String::from_utf8_lossy(&output.stderr).trim())

@@ -18,6 +18,7 @@ const HEADS: [&str; 11] = [
     "apiVersion: example.com/v1\nkind: Bundle\nspec: ",
 ];
 
+#[expect(clippy::needless_pass_by_value, reason = "`map_err` passes the error itself")]
 fn check_message(message: impl ToString) {
     assert!(!message.to_string().contains(char::is_control));
 }

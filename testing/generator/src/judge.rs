@@ -119,7 +119,7 @@ pub fn grade_answer(call: &Call, truth: &Truth, answer: &Value) -> Grade {
     let differences: Result<Vec<_>, ()> = outcomes.iter().map(|outcome| compare(outcome).err().ok_or(())).collect();
     let mut codes: Vec<_> = items(&answer["gaps"]).iter().map(|gap| text(&gap["code"])).collect();
     codes.dedup();
-    let true_reasons = find_ending(call, truth).map(|ending| ending.reasons).unwrap_or_default();
+    let true_reasons = find_ending(call, truth).map_or_default(|ending| ending.reasons);
     let is_excused = outcomes.iter().any(|outcome| {
         let mistake =
             Mismatch { outcome, passes_waypoint: passes_waypoint(outcome), truth, true_reasons: &true_reasons };

@@ -337,7 +337,7 @@ mod tests {
         let answer = |got: &str| ClientAnswer { got: got.to_owned(), local: String::new() };
         let record = |reason: &str| json!({ "class": "rejected", "reason": reason, "cause": null });
         let log = Some("- BlackHoleCluster -");
-        assert!(call.mismatches(&answer("reset"), Some(&record("blackhole")), log).is_empty());
+        assert_eq!(call.mismatches(&answer("reset"), Some(&record("blackhole")), log), [] as [String; 0]);
         assert_eq!(call.mismatches(&answer("200"), Some(&record("blackhole")), log).len(), 1);
         assert_eq!(call.mismatches(&answer("503"), Some(&record("refused")), log).len(), 1);
         assert_eq!(

@@ -315,7 +315,7 @@ impl ServiceAccount {
 /// `user` is a YAML flow mapping such as `{token: abc}`. Without `ca`, the machine's own certificate authorities verify
 /// the server.
 pub fn render_kubeconfig(url: &str, ca: Option<&Path>, user: &str) -> String {
-    let ca = ca.map(|ca| format!(", certificate-authority: {:?}", ca.display().to_string())).unwrap_or_default();
+    let ca = ca.map_or_default(|ca| format!(", certificate-authority: {:?}", ca.display().to_string()));
     format!(
         "apiVersion: v1\nkind: Config\ncurrent-context: test\n\
          clusters: [{{name: test, cluster: {{server: {url:?}{ca}}}}}]\n\

@@ -166,7 +166,7 @@ pub(crate) fn block_tunnels(node: &Netns, from: IpAddr, to: IpAddr, action: Bloc
 /// node to the pod.
 fn node_commands(family: Family, pod: &PodSpec, node_ip: Option<IpAddr>, netns: &Netns, link: &str) -> [String; 4] {
     let PodSpec { ip, .. } = pod;
-    let source = node_ip.map(|ip| format!(" src {ip}")).unwrap_or_default();
+    let source = node_ip.map_or_default(|ip| format!(" src {ip}"));
     [
         format!("link add {link} type veth peer name eth0 netns {}", netns.name()),
         format!("address add {} dev {link}", family.link_address(1).0),

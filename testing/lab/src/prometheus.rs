@@ -31,7 +31,7 @@ impl Prometheus {
     ///
     /// `rules` is a rule file. `folder` holds the configuration and the data.
     pub fn start(job: &str, target: SocketAddr, rules: Option<&Path>, folder: &Path) -> Result<Self> {
-        let rules = rules.map(|file| format!("rule_files: ['{}']\n", file.display())).unwrap_or_default();
+        let rules = rules.map_or_default(|file| format!("rule_files: ['{}']\n", file.display()));
         let config = format!(
             "global: {{scrape_interval: 1s, evaluation_interval: 1s}}\n{rules}\
              scrape_configs: [{{job_name: {job}, static_configs: [{{targets: ['{target}']}}]}}]\n"

@@ -88,10 +88,15 @@ pub(crate) fn distinguished_name(common_name: &str) -> DistinguishedName {
 #[derive(Debug)]
 struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
+#[expect(deprecated, reason = "the workspace builds no other provider")]
+pub(crate) fn crypto_provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
 /// Returns the TLS configuration of a client application. If `certificates` is set, the application presents the
 /// certificate in that folder.
 pub(crate) fn app_client_config(alpn: &[String], certificates: Option<&Path>) -> Result<ClientConfig> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = crypto_provider();
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()?
         .dangerous()
@@ -115,7 +120,7 @@ pub(crate) fn app_client_config(alpn: &[String], certificates: Option<&Path>) ->
 pub(crate) fn app_server_config() -> Result<ServerConfig> {
     let generated = rcgen::generate_simple_self_signed(["app.internal".to_owned()])?;
     let key = PrivateKeyDer::try_from(generated.signing_key.serialize_der()).map_err(anyhow::Error::msg)?;
-    Ok(ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    Ok(ServerConfig::builder_with_provider(crypto_provider())
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(vec![generated.cert.der().clone()], key)?)
@@ -169,7 +174,7 @@ struct WorkloadIdentity {
 /// Returns the TLS configuration for HBONE tunnels to other pods.
 pub(crate) fn mesh_client_config(folder: &Path) -> Result<ClientConfig> {
     let WorkloadIdentity { chain, key, roots } = WorkloadIdentity::read(folder)?;
-    let provider = Arc::new(ring::default_provider());
+    let provider = crypto_provider();
     let mut config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()?
         .dangerous()
@@ -182,7 +187,7 @@ pub(crate) fn mesh_client_config(folder: &Path) -> Result<ClientConfig> {
 /// Returns the TLS configuration for HBONE tunnels from other pods. Clients must present a certificate of the mesh.
 pub(crate) fn mesh_server_config(folder: &Path) -> Result<ServerConfig> {
     let WorkloadIdentity { chain, key, roots } = WorkloadIdentity::read(folder)?;
-    let provider = Arc::new(ring::default_provider());
+    let provider = crypto_provider();
     let clients = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider)).build()?;
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?

@@ -50,7 +50,7 @@ fn is_recording(word: &Path) -> bool {
         return true;
     }
     // The first byte of JSON, of gzip, of zstd, or of a byte order mark.
-    let mut start = [b'{'];
+    let mut start = *b"{";
     File::open(word).and_then(|mut file| file.read(&mut start)).is_ok() && b"{\x1f\x28\xef\xff\xfe".contains(&start[0])
 }
 

@@ -60,7 +60,7 @@ impl<'g> FixRequest<'g> {
 /// Returns the part of the fixes that repairs the calls with these indexes.
 fn report_fix(fixes: &Fixes, calls: &[usize], cluster: &ClusterFlags) -> FixReport {
     let repairs = || calls.iter().filter_map(|call| fixes.repairs.get(*call));
-    let mut limits = repairs().next().map(|repair| repair.limits.clone()).unwrap_or_default();
+    let mut limits = repairs().next().map_or_default(|repair| repair.limits.clone());
     // A call that no longer fails in this way needs no repair.
     let left = repairs().filter(|repair| repair.patched.is_none() && repair.limits.changed_facts.is_none());
     let (all, left) = (repairs().count(), left.count());

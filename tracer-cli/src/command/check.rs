@@ -64,6 +64,6 @@ fn check_platform(plan: &InstallPlan, survey: &ClusterSurvey) -> Finding {
     }
     match plan.notes.iter().find(|note| note.topic == "platform") {
         Some(note) if !note.is_guess => FindingState::Met.of("platform", &note.text),
-        note => FindingState::Unknown.of("platform", note.map(|note| &*note.text).unwrap_or_default()),
+        note => FindingState::Unknown.of("platform", note.map_or_default(|note| &*note.text)),
     }
 }

@@ -212,7 +212,7 @@ impl SpreadAnswer {
         answer.from.ip.take_if(|ip| *ip == OUTSIDE_CLIENT);
         "No gateway or pod that mesh-tracer simulates serves this host, so the call's way is unknown."
             .clone_into(&mut answer.explanation);
-        answer.remedy = answer.gaps.first().map(|gap| format!("Close the gap: {}.", gap.remedy)).unwrap_or_default();
+        answer.remedy = answer.gaps.first().map_or_default(|gap| format!("Close the gap: {}.", gap.remedy));
         Self { answer, coverage, others: None }
     }
 

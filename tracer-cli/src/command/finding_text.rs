@@ -156,7 +156,7 @@ fn write_finding<'f>(
         let sends: Vec<&str> =
             same.iter().map(|call| if call.send == "none" { "server first" } else { &*call.send }).collect();
         let arrow = if class == Class::Rejected.code() { "--X" } else { "--?" };
-        let server = server.as_ref().filter(|own| *own != from).map(|own| format!(" of {own}")).unwrap_or_default();
+        let server = server.as_ref().filter(|own| *own != from).map_or_default(|own| format!(" of {own}"));
         writeln!(out, "    {from} {arrow} {host}:{port}{path}{server} ({})", sends.join(" or "))?;
     }
     if lines.len() > MAX_CALLS {
@@ -197,7 +197,7 @@ fn write_finding<'f>(
         writeln!(out, "  {BOLD}Fix:{BOLD:#} {number} patches, from {first}. -o json has them; apply them together.")?;
     }
     if let Some(PatchedVerdict { class, reason, security }) = patched {
-        let reason = reason.as_ref().map(|reason| format!(" {reason}")).unwrap_or_default();
+        let reason = reason.as_ref().map_or_default(|reason| format!(" {reason}"));
         writeln!(out, "  After the fix: {}{reason}, security {security}", paint(class, class_style(class)))?;
     }
     writeln!(out)
@@ -208,5 +208,5 @@ pub(super) fn describe_place(ManifestPlace { file, line, .. }: &ManifestPlace) -
 }
 
 fn describe_template(place: &ManifestPlace) -> String {
-    place.template.as_ref().map(|template| format!(" {DIM}[{template}]{DIM:#}")).unwrap_or_default()
+    place.template.as_ref().map_or_default(|template| format!(" {DIM}[{template}]{DIM:#}"))
 }

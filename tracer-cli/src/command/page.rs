@@ -131,8 +131,7 @@ pub async fn page(
     let guard = PageGuard::new().map_err(CommandError::unavailable)?;
     let encode =
         |name: &String| percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string();
-    let filter =
-        namespace.as_ref().map(encode).map(|name| format!("#q=ns:{name}&namespace={name}")).unwrap_or_default();
+    let filter = namespace.as_ref().map(encode).map_or_default(|name| format!("#q=ns:{name}&namespace={name}"));
     writeln!(out, "http://{address}/{}/{filter}", guard.secret())
         .and_then(|()| out.flush())
         .map_err(CommandError::output)?;

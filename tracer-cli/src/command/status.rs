@@ -137,7 +137,7 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
     for Hook { name, required, attached, disabled: _, off_because, missed, last_missed: _ } in hooks {
         let state = if *attached { "on " } else { "off" };
         let required = if *required { "required" } else { "optional" };
-        let why = off_because.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+        let why = off_because.as_ref().map_or_default(|why| format!(": {why}"));
         writeln!(out, "hook     {state} {name} ({required}), missed {missed}{why}")?;
     }
     for EventCount { kind, emitted, decoded, malformed, lost } in events {
@@ -182,14 +182,12 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
             continue;
         }
         let synced = if *synced { "" } else { ", not synced" };
-        let ago = |what, seconds: &Option<u64>| {
-            seconds.map(|s| format!(", {what} {} ago", format_age(s))).unwrap_or_default()
-        };
+        let ago = |what, seconds: &Option<u64>| seconds.map_or_default(|s| format!(", {what} {} ago", format_age(s)));
         let (changed, heard) = (ago("changed", age_seconds), ago("last contact", heard_seconds));
         let malformed = unreadable.unwrap_or(*malformed);
         let malformed = if malformed > 0 { format!(", {malformed} unreadable") } else { String::new() };
-        let state = state.as_ref().map(|state| format!(", {state}")).unwrap_or_default();
-        let why = why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+        let state = state.as_ref().map_or_default(|state| format!(", {state}"));
+        let why = why.as_ref().map_or_default(|why| format!(": {why}"));
         let partly = if *partly_read > 0 { format!(", {partly_read} with unknown values") } else { String::new() };
         writeln!(out, "facts    {kind}: {objects}{synced}{changed}{heard}{malformed}{partly}{state}{why}")?;
         for object in unread {
@@ -226,11 +224,11 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
         writeln!(out, "journal  {why}")?;
     }
     if let Some(KubernetesEventCounts { written, failed, why }) = kubernetes_events {
-        let why = why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+        let why = why.as_ref().map_or_default(|why| format!(": {why}"));
         writeln!(out, "events   Kubernetes Events: {written} written, {failed} failed{why}")?;
     }
     if let Some(ExportStatus { collector, sent, lost, waiting, why }) = export {
-        let why = why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+        let why = why.as_ref().map_or_default(|why| format!(": {why}"));
         if collector.is_empty() {
             writeln!(out, "export   off{why}")?;
         } else {

@@ -107,7 +107,7 @@ pub(super) fn write_fix(
         writeln!(out, "{BOLD}Lowers protection:{BOLD:#} {sentence}")?;
     }
     if let Some(PatchedVerdict { class, reason, security }) = patched {
-        let reason = reason.as_ref().map(|reason| format!(" {reason}")).unwrap_or_default();
+        let reason = reason.as_ref().map_or_default(|reason| format!(" {reason}"));
         writeln!(out, "After this patch: {}{reason}, security {security}", paint(class, class_style(class)))?;
     }
     writeln!(out)?;

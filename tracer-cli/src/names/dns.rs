@@ -139,7 +139,7 @@ impl<'a> ClusterDns<'a, '_> {
             NameAnswer::NoService(_) | NameAnswer::Unknown => return Err(error),
         };
         for alias in resolution.aliases.iter().rev().filter_map(|service| service.alias_of.as_ref()) {
-            let rest = answer.note.map(|note| format!(", which {note}")).unwrap_or_default();
+            let rest = answer.note.map_or_default(|note| format!(", which {note}"));
             answer.note = Some(format!("is an alias of {alias}{rest}"));
         }
         Ok(answer)

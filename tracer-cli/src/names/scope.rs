@@ -101,7 +101,7 @@ impl NameScope {
         let advice = did_you_mean(&near_matches(&name, known)).unwrap_or_else(|| hint.to_owned());
         let kind = name.readings().iter().filter(|_| name.to_string().contains('/')).find_map(|reading| reading.kind);
         let flag = self.namespace.as_deref().filter(|own| name.readings().iter().any(|reading| is_in(reading, own)));
-        let place = flag.map(|namespace| format!(" of namespace {namespace}")).unwrap_or_default();
+        let place = flag.map_or_default(|namespace| format!(" of namespace {namespace}"));
         let subject = if kind.is_some() { name.to_string() } else { format!("pod {name}") };
         format!("{subject} is not among the facts{place}{}{advice}", if advice.is_empty() { "" } else { "; " })
     }

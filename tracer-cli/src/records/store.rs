@@ -114,7 +114,7 @@ impl StoreStream {
         if !status.is_success() {
             let answer =
                 tokio::time::timeout(TIMEOUT, Limited::new(response.into_body(), LONGEST_ERROR).collect()).await;
-            let answer = answer.ok().and_then(Result::ok).map(Collected::to_bytes).unwrap_or_default();
+            let answer = answer.ok().and_then(Result::ok).map_or_default(Collected::to_bytes);
             let answer = String::from_utf8_lossy(&answer);
             return Err(unavailable(format!("it answered {status}: {}", message(answer.trim()))));
         }

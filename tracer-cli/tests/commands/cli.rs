@@ -185,7 +185,7 @@ fn invalid_usage_exits_with_2_and_names_valid_values() {
         for word in words {
             assert!(stderr(&output).contains(word), "{args:?}: {word:?} is not in {}", stderr(&output));
         }
-        assert!(output.stdout.is_empty());
+        assert_eq!(output.stdout, [] as [u8; 0]);
     }
 }
 

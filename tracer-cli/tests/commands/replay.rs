@@ -123,6 +123,6 @@ fn observe_filters_the_records_of_a_tape() {
     let output = tracer(&["observe", "--tape", DEMO, "--cause", "host-is-pod-ip", "-o", "json"]);
     let expected: Vec<&str> = EXPECTED.lines().filter(|line| line.contains("host-is-pod-ip")).collect();
     assert_eq!((output.status.code(), stdout(&output).lines().collect::<Vec<_>>()), (Some(0), expected.clone()));
-    assert!(!expected.is_empty());
+    assert_ne!(expected, [] as [&str; 0]);
     assert_eq!(stderr(&output), format!("{} shown, 0 lost\n", expected.len()));
 }

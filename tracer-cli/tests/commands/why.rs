@@ -361,7 +361,7 @@ fn finds_every_rejected_flow_of_the_demo() {
                 .output()
                 .unwrap(),
         );
-        let cause = record["cause"].as_str().map(|cause| format!(" ({cause})")).unwrap_or_default();
+        let cause = record["cause"].as_str().map_or_default(|cause| format!(" ({cause})"));
         let reason = format!("{}{cause}", text(&record["reason"]));
         let remedy = text(&record["remedy"]);
         let first_words = remedy.split(' ').take(3).collect::<Vec<_>>().join(" ");

@@ -196,7 +196,7 @@ impl ScopeUpdater {
 
     fn set_pod(&mut self, at: Ktime, key: &ObjectKey, ips: Vec<IpNet>) {
         let known = self.pods.known.iter().position(|(known, _)| known == key);
-        let before = known.map(|index| self.pods.known.swap_remove(index).1).unwrap_or_default();
+        let before = known.map_or_default(|index| self.pods.known.swap_remove(index).1);
         let removed: Vec<IpNet> = before.into_iter().filter(|ip| !ips.contains(ip)).collect();
         if !removed.is_empty() {
             self.pods.gone.push_back((at, removed));

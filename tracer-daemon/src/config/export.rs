@@ -238,7 +238,7 @@ mod tests {
     }
 
     fn url(args: &[&str], variables: &[(&str, &str)]) -> String {
-        config(args, variables).unwrap().map(|config| config.collector.url.to_string()).unwrap_or_default()
+        config(args, variables).unwrap().map_or_default(|config| config.collector.url.to_string())
     }
 
     #[test]

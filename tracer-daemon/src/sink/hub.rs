@@ -170,7 +170,7 @@ impl RecordHub {
         &self,
         step: impl FnOnce(&mut RecordFolder, &mut Vec<Arc<OutputRecord>>),
     ) -> Vec<Arc<OutputRecord>> {
-        self.lock().folds.as_mut().map(|folds| folds.emit(step)).unwrap_or_default()
+        self.lock().folds.as_mut().map_or_default(|folds| folds.emit(step))
     }
 
     /// Returns when the next fold is due.

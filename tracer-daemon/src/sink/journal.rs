@@ -416,7 +416,7 @@ fn read_end(path: &Path) -> io::Result<String> {
     let mut bytes = vec![0; (meta.len() - begin) as usize];
     file.read_exact_at(&mut bytes, begin)?;
     let text = String::from_utf8_lossy(&bytes).into_owned();
-    Ok(if begin == 0 { text } else { text.split_once('\n').map(|(_, rest)| rest.to_owned()).unwrap_or_default() })
+    Ok(if begin == 0 { text } else { text.split_once('\n').map_or_default(|(_, rest)| rest.to_owned()) })
 }
 
 /// A file with a limited size. When it is full, it is renamed to `FILE.1`, and a new file is created.

@@ -240,7 +240,7 @@ fn describe(record: &FlowRecord, reason: &str) -> String {
         _ => display_name(client),
     };
     let VerdictText { explanation, remedy, fix_goal: _ } = verdict.text(server.is_outside());
-    let cause = verdict.cause_codes().next().map(|cause| format!(" ({cause})")).unwrap_or_default();
+    let cause = verdict.cause_codes().next().map_or_default(|cause| format!(" ({cause})"));
     let answer = match failure.as_ref().map(|failure| (failure.status, failure.response_flag)) {
         Some((Some(status), Some(flag))) => format!(", {status} {flag}"),
         Some((Some(status), None)) => format!(", {status}"),

@@ -72,6 +72,7 @@ fn answer_requests(
 
 fn tls_config(CertifiedKey { cert, signing_key }: &CertifiedKey<KeyPair>) -> Arc<ServerConfig> {
     let key = signing_key.serialize_der().try_into().unwrap();
+    #[expect(deprecated, reason = "the workspace builds no other provider")]
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     Arc::new(config.with_single_cert(vec![cert.der().clone()], key).unwrap())

@@ -38,7 +38,7 @@ fn reports_a_repeated_rejection_with_its_remedy() {
 
 #[test]
 fn needs_three_rejections_without_a_long_pause() {
-    assert!(events_of([0, 1].map(rejected_at)).is_empty());
+    assert_eq!(events_of([0, 1].map(rejected_at)), []);
     assert!(events_of([0, 1, 700, 701].map(rejected_at)).is_empty(), "after ten minutes the count starts again");
     let [before, after] = &events_of([0, 1, 2, 700, 701, 702].map(rejected_at))[..] else {
         panic!("expected two Events")
@@ -73,7 +73,7 @@ fn counts_by_client_workload_and_port() {
         record.server.port = port;
         record
     };
-    assert!(events_of([to(1, 0), to(2, 1), to(3, 2)]).is_empty());
+    assert_eq!(events_of([to(1, 0), to(2, 1), to(3, 2)]), []);
 }
 
 #[test]
@@ -87,8 +87,8 @@ fn reports_on_the_service_if_the_pod_is_unknown() {
     };
     let service = events_of((0..3).map(server(Attribution::Service(key("search", "es")))));
     assert_eq!(service[0].regarding, InvolvedObject::Service(key("search", "es")));
-    assert!(events_of((0..3).map(server(Attribution::External))).is_empty());
-    assert!(events_of((0..3).map(server(Attribution::Unknown(UnknownReason::PodNotSeenYet)))).is_empty());
+    assert_eq!(events_of((0..3).map(server(Attribution::External))), []);
+    assert_eq!(events_of((0..3).map(server(Attribution::Unknown(UnknownReason::PodNotSeenYet)))), []);
 }
 
 #[test]
@@ -100,9 +100,9 @@ fn ignores_probes_other_classes_and_unchanged_revisions() {
             record
         }))
     };
-    assert!(events_with(|record| record.traffic = Traffic::Probe).is_empty());
-    assert!(events_with(|record| record.verdict.class = Class::Undetermined).is_empty());
-    assert!(events_with(|record| record.revises = Some((Class::Rejected, Some(Reason::PlaintextToStrict)))).is_empty());
+    assert_eq!(events_with(|record| record.traffic = Traffic::Probe), []);
+    assert_eq!(events_with(|record| record.verdict.class = Class::Undetermined), []);
+    assert_eq!(events_with(|record| record.revises = Some((Class::Rejected, Some(Reason::PlaintextToStrict)))), []);
     assert_eq!(events_with(|record| record.revises = Some((Class::Undetermined, None))).len(), 1, "a new rejection");
 }
 

@@ -1,7 +1,7 @@
 //! The metrics: their names, types and labels, the limit on the number of series, and both formats of a scrape.
 
 use crate::sample::{application_error, failure, healthy, key, pod, rejected};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::path::Path;
@@ -380,7 +380,7 @@ fn counts_codes_beyond_the_limit_in_one_series_per_family() {
         for cause in Cause::ALL {
             let mut flow = rejected();
             flow.verdict.reason = Some(*reason);
-            flow.verdict.causes = smallvec![*cause];
+            flow.verdict.causes = [*cause].into();
             flow_metrics.record(&Record::Flow(Box::new(flow)));
         }
     }
@@ -607,7 +607,7 @@ fn has_job_success(exposition: &Exposition) -> bool {
 fn call_outside(mut record: FlowRecord, (port, host): (u16, Option<&str>), second: u64) -> Record {
     use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
     (record.server.identity, record.server.service, record.server.port) = (Attribution::External, None, port);
-    let sends = ClientBytes::Tls { sni: MaybeKnown::Known(host.map(Into::into)), alpn: smallvec![] };
+    let sends = ClientBytes::Tls { sni: MaybeKnown::Known(host.map(Into::into)), alpn: SmallVec::new() };
     let (from, to) = (CallSource::Ip(record.client.ip), tracer_istio::net::Endpoint::new(record.server.ip, port));
     record.simulation.calls =
         [Call { from, to, sends, uid: None, request: None, circumstances: Circumstances::default() }].into();

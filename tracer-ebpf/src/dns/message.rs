@@ -8,6 +8,8 @@ use aya_ebpf::helpers::generated::bpf_skb_load_bytes;
 use aya_ebpf::programs::SkBuffContext;
 use tracer_common::dns::NAME_BYTES;
 
+use crate::packet::RawPacket;
+
 const TCP: u8 = 6;
 const UDP: u8 = 17;
 const IP4_HEADER: usize = 20;
@@ -66,7 +68,7 @@ impl Transport {
     #[inline(always)]
     pub fn parse(ctx: &SkBuffContext) -> Option<Self> {
         // SAFETY: the verifier rewrites both reads into loads of the bounds of the packet's linear part.
-        let (begin, end) = unsafe { ((*ctx.skb.skb).data as usize, (*ctx.skb.skb).data_end as usize) };
+        let (begin, end) = unsafe { ((*ctx.raw()).data as usize, (*ctx.raw()).data_end as usize) };
         if begin + IP4_HEADER + 4 <= end {
             // SAFETY: the verifier allows only reads that the checks against `end` cover.
             let byte = |at: usize| unsafe { *((begin + at) as *const u8) };

@@ -85,8 +85,8 @@ fn pick_version<'t>(madison: &'t str, compiler_version: &str) -> Option<&'t str>
 }
 
 const BPF_LINKER_VERSION: &str = "0.13.0";
-/// The feature of bpf-linker that selects the LLVM of the pinned toolchain (rustc 1.95 contains LLVM 22).
-const LLVM_FEATURE: &str = "llvm-22";
+/// The feature of bpf-linker that selects the LLVM of the pinned toolchain (rustc 1.100 contains LLVM 23).
+const LLVM_FEATURE: &str = "llvm-23";
 
 pub(super) fn missing_bpf_linker(workspace: &Workspace) -> Option<String> {
     let linker = workspace.tools().join("bin/bpf-linker");
@@ -173,7 +173,7 @@ pub(super) fn install_cargo_deny(workspace: &Workspace) -> Result<()> {
     fs::remove_dir_all(&build_folder).with_context(|| format!("cannot remove {}", build_folder.display()))
 }
 
-const CARGO_AUDITABLE_VERSION: &str = "0.7.7";
+const CARGO_AUDITABLE_VERSION: &str = "0.7.8";
 
 pub(super) fn missing_cargo_auditable(workspace: &Workspace) -> Option<String> {
     let is_installed =
@@ -197,15 +197,9 @@ fn cargo_auditable_stamp(workspace: &Workspace) -> InstallStamp {
 
 const CARGO_AUDITABLE: &str = "cargo-auditable";
 
-const CARGO_FUZZ_VERSION: &str = "0.13.1";
-
-/// The toolchain that builds the fuzz targets, and nothing else. libFuzzer needs a nightly compiler.
-pub(crate) const FUZZ_TOOLCHAIN: &str = "nightly";
+const CARGO_FUZZ_VERSION: &str = "0.13.2";
 
 pub(super) fn missing_cargo_fuzz(workspace: &Workspace) -> Option<String> {
-    if !has_nightly() {
-        return Some("a nightly toolchain from rustup, only for fuzzing, 1 minute".to_owned());
-    }
     let program = workspace.tools().join("bin/cargo-fuzz");
     let is_installed = shell::read_output(Command::new(program).arg("--version"))
         .is_ok_and(|output| output.contains(CARGO_FUZZ_VERSION));
@@ -215,19 +209,9 @@ pub(super) fn missing_cargo_fuzz(workspace: &Workspace) -> Option<String> {
 }
 
 pub(super) fn install_cargo_fuzz(workspace: &Workspace) -> Result<()> {
-    if !has_nightly() {
-        let mut rustup = Command::new("rustup");
-        rustup.args(["toolchain", "install", FUZZ_TOOLCHAIN, "--profile", "minimal", "--no-self-update"]);
-        shell::run(&mut rustup).context("fuzzing needs rustup and a nightly toolchain")?;
-    }
     cargo_install(workspace, "cargo-fuzz", CARGO_FUZZ_VERSION, |cargo| {
         cargo.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1");
     })
-}
-
-fn has_nightly() -> bool {
-    shell::read_output(Command::new("rustup").args(["toolchain", "list"]))
-        .is_ok_and(|list| list.lines().any(|line| line.starts_with(FUZZ_TOOLCHAIN)))
 }
 
 const ARM64_TARGET: &str = "aarch64-unknown-linux-gnu";

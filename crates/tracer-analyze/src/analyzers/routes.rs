@@ -249,7 +249,7 @@ fn report_shadowed_rules(chart: &Chart<'_>, index: &Index, objects: &RoutingObje
         let Some(place) = objects.find_field(&rule) else { continue };
         let effect = host.map_or_else(|| "answers them itself".to_owned(), |host| format!("sends them to {host}"));
         // Without positions, the finding stays the same if a change adds a rule.
-        let (key, path) = (&rule.key, path.map(|path| format!(" for {path}")).unwrap_or_default());
+        let (key, path) = (&rule.key, path.map_or_default(|path| format!(" for {path}")));
         let about =
             format!("{path} of VirtualService {key} gets no request, because an earlier one takes them and {effect}");
         let count: &mut usize = counts.entry(about.clone()).or_default();

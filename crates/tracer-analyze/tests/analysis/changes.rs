@@ -442,7 +442,7 @@ fn an_application_keeps_what_it_read_from_a_policy_that_no_longer_applies() {
             true,
         ),
     ] {
-        let other = other.map(|(key, more)| format!("; {}", policy(key, "", more))).unwrap_or_default();
+        let other = other.map_or_default(|(key, more)| format!("; {}", policy(key, "", more)));
         let workload = "+Deployment shop/api {image: api, ports: [{containerPort: 8080}]} + tier: api";
         let base = edit(PLATFORM, &format!("{workload}; {}{other}", policy("shop/a", labels, output)));
         let gaps = compare(&base, edits).gaps;

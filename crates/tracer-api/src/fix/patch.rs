@@ -60,7 +60,7 @@ pub(super) fn merge_patch(fields: Value) -> ObjectPatch {
 /// Returns the patch for a new `spec.exportTo`, which is empty if that stays.
 pub(super) fn export_patch(before: Option<&ExportTo>, after: Option<&ExportTo>) -> ObjectPatch {
     let changed = after.filter(|_| before != after);
-    changed.map(|to| merge_patch(json!({"spec": {"exportTo": export_targets(to)}}))).unwrap_or_default()
+    changed.map_or_default(|to| merge_patch(json!({"spec": {"exportTo": export_targets(to)}})))
 }
 
 /// Compares two Services. A strategic merge patch identifies a port by its number, which is ambiguous if a TCP and a

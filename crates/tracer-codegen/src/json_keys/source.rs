@@ -257,5 +257,5 @@ fn text_value(meta: &Meta) -> Option<String> {
 }
 
 fn last_name(path: &syn::Path) -> String {
-    path.segments.last().map(|segment| segment.ident.to_string()).unwrap_or_default()
+    path.segments.last().map_or_default(|segment| segment.ident.to_string())
 }

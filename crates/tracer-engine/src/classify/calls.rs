@@ -17,7 +17,7 @@ use tracer_istio::mesh::xds::cluster::ClusterSni;
 use tracer_istio::net::{Endpoint, HBONE_PORT, Ktime, Name};
 use tracer_istio::walk::outcome::{Call, CallSource, Circumstances, ClientBytes, MaybeKnown};
 
-pub(super) type Calls = SmallVec<[Call; 1]>;
+pub(super) type Calls = SmallVec<Call, 1>;
 
 /// A placeholder for `Call::uid` in calls from a gateway.
 ///
@@ -329,7 +329,7 @@ fn source(index: &Index, ip: IpAddr, at: Ktime) -> CallSource {
 }
 
 /// Returns the addresses that the client may have called, given that the connection arrived at this pod.
-fn possible_destinations(index: &Index, arrived: ArrivedConnection<'_>) -> SmallVec<[Endpoint; 8]> {
+fn possible_destinations(index: &Index, arrived: ArrivedConnection<'_>) -> SmallVec<Endpoint, 8> {
     let ArrivedConnection { ip, port, cluster, at } = arrived;
     let mut destinations = SmallVec::new();
     destinations.extend(port.map(|port| Endpoint::new(ip, port)));
@@ -390,7 +390,7 @@ fn add_rerouted(
     virtual_service: &VirtualService,
     ip: IpAddr,
     at: Ktime,
-    destinations: &mut SmallVec<[Endpoint; 8]>,
+    destinations: &mut SmallVec<Endpoint, 8>,
 ) {
     for host in &virtual_service.hosts {
         for service in index.services_named(&index.domain().resolve_short_name(host, &virtual_service.key.namespace)) {
@@ -406,7 +406,7 @@ fn add_rerouted(
     add_destination(destinations, Endpoint::new(ip, HTTP_PORT));
 }
 
-fn add_destination(destinations: &mut SmallVec<[Endpoint; 8]>, to: Endpoint) {
+fn add_destination(destinations: &mut SmallVec<Endpoint, 8>, to: Endpoint) {
     if !destinations.contains(&to) && destinations.len() < MAX_DESTINATIONS {
         destinations.push(to);
     }

@@ -47,7 +47,7 @@ pub(super) struct CandidateOutcome<'a> {
     pub(super) deviation: Deviation,
 }
 
-pub(super) type Candidates<'a> = SmallVec<[CandidateOutcome<'a>; 4]>;
+pub(super) type Candidates<'a> = SmallVec<CandidateOutcome<'a>, 4>;
 
 /// The state of the TLS handshake that the client's application began, according to the evidence.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -89,7 +89,7 @@ pub(super) struct DeviationHints {
     /// Whether an answer came from the destination's side, and was not written by the source's proxy.
     destination_answered: bool,
     app_tls: AppTls,
-    connect_failures: SmallVec<[Reason; 4]>,
+    connect_failures: SmallVec<Reason, 4>,
     /// Whether the evidence shows that the source's ztunnel opened no new connection for this flow. In that case, the
     /// call can only have used a tunnel that was already open.
     used_open_tunnel: bool,
@@ -250,8 +250,8 @@ impl DeviationHints {
     }
 
     /// Returns `Deviation::None` for the simulated outcome itself, and each suggested deviation from it.
-    pub(super) fn list_deviations(&self, outcome: &Outcome) -> SmallVec<[Deviation; 4]> {
-        let mut deviations: SmallVec<[Deviation; 4]> = SmallVec::from_slice(&[Deviation::None]);
+    pub(super) fn list_deviations(&self, outcome: &Outcome) -> SmallVec<Deviation, 4> {
+        let mut deviations: SmallVec<Deviation, 4> = SmallVec::from([Deviation::None]);
         let path = &outcome.path;
         let end = path.arrival.map(|arrival| arrival.end);
         // If the called pod is gone and nothing answers at its address, the call never reached an application or a
@@ -311,12 +311,7 @@ impl DeviationHints {
     }
 
     /// Adds the deviations that only a call through a waypoint can have.
-    fn add_waypoint_deviations(
-        &self,
-        outcome: &Outcome,
-        is_delivered: bool,
-        deviations: &mut SmallVec<[Deviation; 4]>,
-    ) {
+    fn add_waypoint_deviations(&self, outcome: &Outcome, is_delivered: bool, deviations: &mut SmallVec<Deviation, 4>) {
         let may_be_refusal = self.unread_answer && outcome.path.http_chain;
         for caveat in &outcome.caveats {
             let Caveat::WaypointPolicy(caveat) = caveat else { continue };
@@ -361,22 +356,18 @@ impl DeviationHints {
     pub(super) fn causes(&self, candidate: &CandidateOutcome<'_>) -> Causes {
         match candidate.deviation {
             Deviation::None => candidate.outcome.causes.clone(),
-            Deviation::NoCertificate => Causes::from_slice(&[Cause::AppTls]),
+            Deviation::NoCertificate => Causes::from([Cause::AppTls]),
             Deviation::InvalidRequest(_, cause) => Causes::from_iter(cause),
             Deviation::ConnectFailed(Reason::StalePodIp) if candidate.outcome.path.enters_waypoint() => {
                 candidate.outcome.causes.clone()
             }
             Deviation::ConnectFailed(Reason::Refused) if self.app_refused && candidate.outcome.path.captured => {
-                Causes::from_slice(&[if self.in_init_container {
-                    Cause::InitContainer
-                } else {
-                    Cause::SidecarNotReady
-                }])
+                Causes::from([if self.in_init_container { Cause::InitContainer } else { Cause::SidecarNotReady }])
             }
             Deviation::ConnectFailed(Reason::Refused) if self.no_ready_endpoint => {
-                Causes::from_slice(&[Cause::NoReadyEndpoint])
+                Causes::from([Cause::NoReadyEndpoint])
             }
-            Deviation::ConnectFailed(Reason::NoHealthyUpstream) => Causes::from_slice(&[Cause::HostUnknown]),
+            Deviation::ConnectFailed(Reason::NoHealthyUpstream) => Causes::from([Cause::HostUnknown]),
             Deviation::ConnectFailed(Reason::Abandoned | Reason::Refused) => Causes::from_iter(self.connect_cause),
             _ => Causes::new(),
         }

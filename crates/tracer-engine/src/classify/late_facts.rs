@@ -109,7 +109,7 @@ pub(super) fn has_unknown_endpoint(index: &Index, socket: &Socket, as_of: Ktime)
 
 /// Returns the flow's addresses that sent traffic. Each of them was in use during the flow, even if the facts show only
 /// a deleted pod at this address.
-fn active_addresses(flow: &FlowView<'_>) -> SmallVec<[IpAddr; 4]> {
+fn active_addresses(flow: &FlowView<'_>) -> SmallVec<IpAddr, 4> {
     let mut active = SmallVec::new();
     let mut add = |ip: IpAddr| {
         let ip = ip.to_canonical();

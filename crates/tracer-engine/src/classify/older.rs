@@ -67,7 +67,7 @@ pub(crate) fn find_likely_service(index: &Index, to: Endpoint, at: Ktime) -> Opt
 impl LastingConnection {
     /// `settled` is the time by which a proxy has closed every older connection that it rejects.
     pub(super) fn find(index: &Index, flow: &FlowView<'_>, settled: Ktime, now: Ktime) -> Option<Self> {
-        let root = Some(flow.root).filter(|_| is_older(flow))?;
+        let root = is_older(flow).then_some(flow.root)?;
         let is_used = root.has_server_payload() || root.is_open() && root.has_client_payload();
         let called = root.client.as_ref().filter(|_| root.first_from_client().is_none());
         let service = called.and_then(|client| find_likely_service(index, client.socket.remote, now));

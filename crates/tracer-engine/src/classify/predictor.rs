@@ -268,7 +268,7 @@ fn proxy_settings(pod: &Pod) -> Option<ProxySettings> {
     match &*pod.enrolment {
         Enrolment::Sidecar(sidecar) => Some(ProxySettings {
             outbound_port: sidecar.capture.outbound_port,
-            inbound_ports: SmallVec::from_slice(&[sidecar.capture.inbound_port]),
+            inbound_ports: SmallVec::from([sidecar.capture.inbound_port]),
             uids: sidecar.capture.proxy_uids.clone(),
             is_ztunnel: false,
             may_use_tproxy: sidecar.capture.mode == InterceptionMode::Tproxy,

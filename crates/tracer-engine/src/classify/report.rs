@@ -46,7 +46,7 @@ pub struct Classification {
     pub(super) calls: Calls,
     /// For each remaining candidate, the reason and the first cause that the simulation predicted. Deviations, such as
     /// an application that does not listen, are ignored here.
-    pub(super) remaining: SmallVec<[CandidateReason; 2]>,
+    pub(super) remaining: SmallVec<CandidateReason, 2>,
     /// The port of a call that the destination's ztunnel denied. It is set only if all remaining candidates are denials
     /// on the same port.
     pub(super) denied_port: Option<u16>,
@@ -352,7 +352,7 @@ fn symptom<'o>(evidence: &EvidenceList<'_>, remaining: &Candidates<'o>) -> Optio
 }
 
 /// Returns the reasons and causes of the simulated outcomes, without the deviations from them.
-fn simulated_reasons(remaining: &Candidates<'_>) -> SmallVec<[CandidateReason; 2]> {
+fn simulated_reasons(remaining: &Candidates<'_>) -> SmallVec<CandidateReason, 2> {
     let mut reasons = SmallVec::new();
     for candidate in remaining {
         let outcome = candidate.outcome;

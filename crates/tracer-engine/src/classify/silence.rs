@@ -69,7 +69,7 @@ impl Classification {
 
     /// Returns the ports that show the protocol. For a call to a Service, these are the ports of its endpoints, unless
     /// only the Service's own port is a well-known one.
-    fn server_ports(&self, index: &Index, at: Ktime) -> SmallVec<[u16; 2]> {
+    fn server_ports(&self, index: &Index, at: Ktime) -> SmallVec<u16, 2> {
         let is_known = |port: &u16| CLIENT_FIRST_PORTS.contains(port);
         let port_of = |to: Endpoint| {
             let forwarded = index.forwarded_port(index.address_owner(to.ip, at), to.port);

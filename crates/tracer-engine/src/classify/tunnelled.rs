@@ -7,7 +7,7 @@ use super::candidates::Candidates;
 use crate::evidence::{Evidence, EvidenceList, NearestProxy, Responder};
 use crate::flow::{FlowView, TunnelledEnd};
 use crate::socket::ResponseBody;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tracer_istio::mesh::facts::Enrolment;
@@ -39,7 +39,7 @@ pub(super) fn find_end(
             clients.map(move |ip| flow.tunnels.end_since(ip, endpoint?, flow.root.started_at()))
         })
     });
-    let ends: SmallVec<[TunnelledEnd; 4]> = ends.collect::<Option<_>>()?;
+    let ends: SmallVec<TunnelledEnd, 4> = ends.collect::<Option<_>>()?;
     let has = |end| ends.contains(&end);
     match (has(TunnelledEnd::Accepted), has(TunnelledEnd::Refused)) {
         (true, false) => Some(TunnelledEnd::Accepted),
@@ -71,9 +71,9 @@ pub(super) fn find_denied_port(remaining: &Candidates<'_>) -> Option<u16> {
 
 /// Returns the possible source addresses of the tunnel that arrives at the destination. If the call passes through a
 /// waypoint, these are the addresses of the waypoint's pods. Otherwise, the only address is `client`.
-fn tunnel_clients(outcome: &Outcome, client: IpAddr) -> SmallVec<[IpAddr; 2]> {
+fn tunnel_clients(outcome: &Outcome, client: IpAddr) -> SmallVec<IpAddr, 2> {
     let Some(hop) = outcome.path.hop.as_ref().filter(|_| outcome.path.enters_waypoint()) else {
-        return smallvec![client];
+        return [client].into();
     };
     hop.via.iter().map(|waypoint| waypoint.ip).collect()
 }

@@ -65,7 +65,7 @@ impl Classification {
         self.verdict = Verdict {
             class: Class::Rejected,
             reason: Some(Reason::PlaintextToStrict),
-            causes: Causes::from_slice(&[cause]),
+            causes: Causes::from([cause]),
             kernel: None,
             security: Security::None,
             basis: Basis::Observed,

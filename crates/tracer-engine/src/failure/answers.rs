@@ -230,7 +230,7 @@ pub(super) fn route_timeout(case: &Case<'_>, by: Component) -> Finding {
 }
 
 fn stream_timeout(case: &Case<'_>, by: Component) -> Finding {
-    let after = case.seen.waited.map(|waited| format!(" after {}", Time(waited))).unwrap_or_default();
+    let after = case.seen.waited.map_or_default(|waited| format!(" after {}", Time(waited)));
     Finding::new(Reason::ProxyIdleTimeout, by).say(format!("Envoy's `stream_idle_timeout` ended the request{after}."))
 }
 

@@ -87,7 +87,7 @@ impl<'a> Knowledge<'a> {
             request: None,
             circumstances: Circumstances::default(),
         });
-        let mut outcomes = call.as_ref().map(|call| walk_mesh(self.index, call, seen.at)).unwrap_or_default();
+        let mut outcomes = call.as_ref().map_or_default(|call| walk_mesh(self.index, call, seen.at));
         for outcome in &mut outcomes {
             outcome.path.proxy_answers = seen.sign.translate_answer(outcome);
         }

@@ -115,7 +115,7 @@ impl Finding {
                     Some(Ending { unfinished: Some(_), .. }) => "within an answer".to_owned(),
                     Some(ending) if is_open => format!("{} after a request, without an answer", Time(ending.waited)),
                     ending => {
-                        format!("{} after the last payload", Time(ending.map(|ending| ending.idle).unwrap_or_default()))
+                        format!("{} after the last payload", Time(ending.map_or_default(|ending| ending.idle)))
                     }
                 };
                 (EvidenceKind::Closed, format!("{peer}: {who} closed first, {state}"))

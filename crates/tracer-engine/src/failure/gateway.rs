@@ -66,7 +66,7 @@ impl GatewayCall {
             other_hosts: self.host.is_none() || self.routes.is_none(),
             status: None,
             unreadable: false,
-            backends: self.routes.as_ref().map(|routes| routes.backends.clone()).unwrap_or_default(),
+            backends: self.routes.as_ref().map_or_default(|routes| routes.backends.clone()),
             depends_on_request: false,
             ended_by: None,
             path: Vec::new(),

@@ -229,7 +229,7 @@ pub(super) fn lost_istiod(case: &Case<'_>, pod: Option<&Arc<Pod>>) -> Option<Str
     let index = case.known.index;
     let cuts = if index.may_have_network_policies() { find_cut_lifelines(index, pod) } else { Vec::new() };
     let cut = cuts.iter().find(|cut| cut.is_of_istiod());
-    let why = cut.map(|cut| format!(" {}, and no rule admits port {}.", cut.policies, cut.port)).unwrap_or_default();
+    let why = cut.map_or_default(|cut| format!(" {}, and no rule admits port {}.", cut.policies, cut.port));
     Some(format!("The proxy of {} had not reached istiod for {} or more.{why}", pod.key, Time(case.until.since(since))))
 }
 

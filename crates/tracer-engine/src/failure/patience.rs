@@ -30,7 +30,7 @@ struct WaitHistory {
     /// Until when each further request that is given up has failed.
     failing_until: Ktime,
     /// When each kind of gap got its last record.
-    gaps_reported: SmallVec<[(GapKind, Ktime); 1]>,
+    gaps_reported: SmallVec<(GapKind, Ktime), 1>,
 }
 
 /// The requests that a client gave up at one moment, after the same wait.

@@ -299,7 +299,7 @@ fn describe_sign(seen: &Sighting, written_by: Option<Component>) -> String {
         Some(Component::Application) => " from the application",
         Some(Component::Source | Component::Network) | None => "",
     };
-    let after = seen.waited.map(|waited| format!(" after {}", Time(waited))).unwrap_or_default();
+    let after = seen.waited.map_or_default(|waited| format!(" after {}", Time(waited)));
     match seen.sign {
         Sign::Answer(AnswerError::Response { head, grpc_status }) => {
             let status =

@@ -58,7 +58,7 @@ impl ShapeTable {
     }
 
     pub(super) fn forget_socket(&mut self, cookie: Cookie) -> Opening {
-        self.openings.remove(cookie).map(|(_, opening)| opening).unwrap_or_default()
+        self.openings.remove(cookie).map_or_default(|(_, opening)| opening)
     }
 
     fn hold(&mut self, suspect: Suspect) {
@@ -69,7 +69,7 @@ impl ShapeTable {
 
     fn note_first_bytes(&mut self, event: &SocketEvent, direction: Direction, payload: &Payload) {
         const SWITCHING_PROTOCOLS: u16 = 101;
-        let known = || self.openings.get(event.socket.cookie).map(|(_, opening)| *opening).unwrap_or_default();
+        let known = || self.openings.get(event.socket.cookie).map_or_default(|(_, opening)| *opening);
         let opening = match (direction, payload) {
             (Direction::Sent, Payload::Greeting(greeting)) => Opening { client: Some(*greeting), ..known() },
             (Direction::Received, Payload::Greeting(greeting)) => Opening { server: Some(*greeting), ..known() },

@@ -44,7 +44,7 @@ pub(super) struct ProxyNetns {
     /// proxy has accepted.
     ///
     /// In the first seconds after the probes start, the user ID alone is enough (see `FlowLimits::proxies_known_from`).
-    workers: SmallVec<[u32; 4]>,
+    workers: SmallVec<u32, 4>,
     /// Whether the proxy had outbound connections before the probes followed them. `workers` lacks their threads.
     pub(super) is_older: bool,
     /// The proxy's cgroup, from the sockets that it accepted. `None` if it has accepted none.
@@ -56,7 +56,7 @@ pub(super) struct ProxyNetns {
     /// The last time at which a connect in the pod timed out, or had hung for long.
     pub(super) timed_out_at: Ktime,
     /// The pod's addresses, one of each family.
-    ips: SmallVec<[IpAddr; 2]>,
+    ips: SmallVec<IpAddr, 2>,
     /// The number of open flows to each address that the application called through this proxy. A flow counts only
     /// after its record was emitted. The proxy may connect to these addresses again for later requests.
     open_destinations: FxHashMap<Endpoint, u32>,

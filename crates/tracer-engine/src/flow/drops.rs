@@ -13,7 +13,7 @@ use tracer_istio::net::{Cookie, Endpoint, Ktime, Name};
 use tracer_istio::verdict::sidecar_address::is_sidecar_address;
 
 /// The kernel's drop reasons, each with the number of segments.
-pub type DropReasons = SmallVec<[(Name, u64); 1]>;
+pub type DropReasons = SmallVec<(Name, u64), 1>;
 
 /// The segments of one connection that the kernel dropped.
 #[derive(Clone, Debug)]

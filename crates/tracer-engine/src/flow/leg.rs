@@ -41,7 +41,7 @@ pub struct Leg {
     pub(super) syn_isn: Option<u32>,
     /// The accepted leg for which a proxy opened this one.
     pub(super) parent: Option<LegKey>,
-    pub(super) children: SmallVec<[LegKey; 3]>,
+    pub(super) children: SmallVec<LegKey, 3>,
     /// Whether this leg's parent or children are uncertain. For example, if a proxy opens a leg that has two possible
     /// parents, all three legs are ambiguous.
     pub ambiguous: bool,
@@ -116,15 +116,15 @@ pub struct FlowView<'a> {
     /// The application's leg, or the leg between the pods if only the destination was seen.
     pub root: &'a Leg,
     /// The connections that the source's proxy opened for the flow, in order. If the proxy retries, there are several.
-    pub upstream: SmallVec<[&'a Leg; 3]>,
+    pub upstream: SmallVec<&'a Leg, 3>,
     /// The connections that the destination's proxy opened for the flow, in order.
-    pub local: SmallVec<[&'a Leg; 3]>,
+    pub local: SmallVec<&'a Leg, 3>,
     /// The number of kernel events, of any flow, that were lost since this flow was first seen.
     pub events_lost: u64,
     /// Whether the flow has a record with a verdict that can be revised.
     pub has_provisional_verdict: bool,
     /// The flow's packets that the kernel dropped, by leg.
-    pub dropped: SmallVec<[(&'a Leg, &'a ConnectionDrops); 1]>,
+    pub dropped: SmallVec<(&'a Leg, &'a ConnectionDrops), 1>,
     /// Whether the proxy opened the root leg for itself, for example for its connection pool. Such a leg is not a flow.
     pub is_proxy_internal: bool,
     /// Whether the root leg comes from the container of a sidecar that is older than the probes.
@@ -190,7 +190,7 @@ impl Leg {
     /// Returns when the SYN was sent or the connection was first seen.
     pub fn started_at(&self) -> Ktime {
         let started_at = |socket: &LegSocket| socket.started_at;
-        self.client.as_ref().map_or_else(|| self.server.as_ref().map(started_at).unwrap_or_default(), started_at)
+        self.client.as_ref().map_or_else(|| self.server.as_ref().map_or_default(started_at), started_at)
     }
 
     /// Returns when the later of the two sockets became ESTABLISHED.

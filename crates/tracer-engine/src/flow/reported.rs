@@ -84,7 +84,7 @@ impl FlowTable {
     ///
     /// Returns a list of ended flows, which is usually empty. The list contains this flow if it has already ended. If
     /// another flow was evicted to make room, the list contains the evicted flow.
-    pub fn set_verdict(&mut self, root: LegKey, verdict: ReportedVerdict, revisable: bool) -> SmallVec<[EndedFlow; 1]> {
+    pub fn set_verdict(&mut self, root: LegKey, verdict: ReportedVerdict, revisable: bool) -> SmallVec<EndedFlow, 1> {
         let mut ended = SmallVec::new();
         let Some((reported, end, provisional)) = self.view(root).and_then(|view| {
             let socket = view.primary_socket()?;
@@ -200,7 +200,7 @@ impl FlowTable {
     /// If the flow is open and has a record, the last argument must be the index of the flow's `ReportedFlow`. The
     /// primary socket then becomes `Reported` instead, so that its close event ends the flow.
     fn remove_legs(&mut self, root: LegKey, reported: Option<u32>) {
-        let mut keys: SmallVec<[LegKey; 8]> = SmallVec::from_slice(&[root]);
+        let mut keys: SmallVec<LegKey, 8> = SmallVec::from([root]);
         let mut next = 0;
         while let Some(key) = keys.get(next).copied() {
             next += 1;

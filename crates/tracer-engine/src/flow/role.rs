@@ -44,8 +44,8 @@ pub enum ProxyLookalike {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProxySettings {
     pub outbound_port: u16,
-    pub inbound_ports: SmallVec<[u16; 2]>,
-    pub uids: SmallVec<[u32; 1]>,
+    pub inbound_ports: SmallVec<u16, 2>,
+    pub uids: SmallVec<u32, 1>,
     /// Whether the proxy is ztunnel, which connects to the application from the client's address.
     pub is_ztunnel: bool,
     /// Whether the proxy may be a sidecar in the interception mode TPROXY. Such a sidecar accepts on the called port,
@@ -65,8 +65,8 @@ impl Default for ProxySettings {
     fn default() -> Self {
         Self {
             outbound_port: OUTBOUND_PORT,
-            inbound_ports: SmallVec::from_slice(&[INBOUND_PORT, HBONE_PORT]),
-            uids: SmallVec::from_slice(&[PROXY_ID]),
+            inbound_ports: SmallVec::from([INBOUND_PORT, HBONE_PORT]),
+            uids: SmallVec::from([PROXY_ID]),
             is_ztunnel: false,
             may_use_tproxy: true,
         }

@@ -31,7 +31,7 @@ pub struct TunnelTable {
 /// The open tunnels from one pod to another.
 #[derive(Debug, Default)]
 struct OpenTunnels {
-    source_ports: SmallVec<[u16; 4]>,
+    source_ports: SmallVec<u16, 4>,
     /// When ztunnel last tried to connect to any port of the application for this client.
     last_attempt: Ktime,
 }

@@ -10,7 +10,7 @@ use super::role::{self, SocketRole};
 use super::{FlowTable, RoutePredictor};
 use crate::socket::{Payload, Socket, SocketOwner, Transparency};
 use rustc_hash::{FxBuildHasher, FxHashMap};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, DefaultHasher, Hash, Hasher};
 use std::ops::RangeInclusive;
@@ -69,7 +69,7 @@ pub(super) enum LegMark {
 #[derive(Debug, Default)]
 pub(super) struct PossibleParents {
     /// The possible parents. Those that already have the search's mark may be missing.
-    pub(super) legs: SmallVec<[LegKey; 4]>,
+    pub(super) legs: SmallVec<LegKey, 4>,
     /// Whether one of the possible parents is ambiguous, or was not tested.
     pub(super) is_doubtful: bool,
     /// Whether the search ended early, so that there may in truth be no possible parent.
@@ -201,7 +201,7 @@ impl FlowTable {
     ) -> PossibleParents {
         let (queue, syn_at) = (ProxyQueue::new(onward.socket.owner.netns, onward.role), onward.started_at);
         let mut fits = |parent: LegKey| self.may_be_parent(parent, child, predictor);
-        let legs: SmallVec<_> = self.waiting.list_loose(queue).filter(|parent| fits(*parent)).collect();
+        let legs: SmallVec<_, _> = self.waiting.list_loose(queue).filter(|parent| fits(*parent)).collect();
         let is_doubtful = legs.iter().any(|parent| self.leg(*parent).is_some_and(|leg| leg.ambiguous));
         let mut found = PossibleParents { legs, is_doubtful, is_guess: false };
         if self.waiting.groups.is_empty() {
@@ -253,13 +253,13 @@ impl FlowTable {
 
     /// Returns the legs that `onward` leaves unexplained, because it has no possible parent. Those that already have a
     /// mark may be missing.
-    pub(super) fn find_unexplained(&self, onward: &LegSocket) -> SmallVec<[LegKey; 4]> {
+    pub(super) fn find_unexplained(&self, onward: &LegSocket) -> SmallVec<LegKey, 4> {
         let queue = ProxyQueue::new(onward.socket.owner.netns, onward.role);
         let may_fit = |key: &LegKey| {
             self.leg(*key)
                 .is_some_and(|leg| has_same_client(leg, &onward.socket) && leg.started_at() <= onward.started_at)
         };
-        let lanes = if queue.is_inbound { list_lanes(onward) } else { smallvec![ALL_LANES] };
+        let lanes = if queue.is_inbound { list_lanes(onward) } else { [ALL_LANES].into() };
         let groups = lanes.iter().flat_map(|lane| self.waiting.find_groups(queue, LegMark::Clear, lane));
         let mut misses = 0;
         let filed = groups.flat_map(|(_, legs)| legs).map(|(_, key)| *key).filter(|key| {
@@ -303,7 +303,7 @@ impl FlowTable {
             over_at.is_none().then(|| predictor.find_sole_destination(&flow)).flatten().map(hash_lane)
         };
         let kind = if over_at.is_some() { 0 } else { self.hash_kind(queue, leg, flow.root) };
-        let bits = u64::BITS - (changed_at.0 - server.started_at.0).leading_zeros();
+        let bits = (changed_at.0 - server.started_at.0).bit_width();
         let span = 1_u64.checked_shl(bits.max(20).next_multiple_of(4)).unwrap_or(u64::MAX);
         Some((LegGroup { queue, mark: LegMark::of(leg), lane: lane.unwrap_or(ANY_LANE), kind, span }, changed_at))
     }
@@ -336,15 +336,15 @@ impl FlowTable {
 }
 
 /// Returns the lanes with the possible parents of this socket.
-fn list_lanes(onward: &LegSocket) -> SmallVec<[RangeInclusive<u64>; 3]> {
+fn list_lanes(onward: &LegSocket) -> SmallVec<RangeInclusive<u64>, 3> {
     let Socket { local, remote, .. } = onward.socket;
     let lane = |endpoint| hash_lane(endpoint)..=hash_lane(endpoint);
     match onward.role {
         SocketRole::Local if has_client_ip(&onward.socket) => {
-            smallvec![ANY_LANE..=ANY_LANE, lane(Endpoint::new(local.ip, 0))]
+            [ANY_LANE..=ANY_LANE, lane(Endpoint::new(local.ip, 0))].into()
         }
-        SocketRole::Local => smallvec![ALL_LANES],
-        _ => smallvec![ANY_LANE..=ANY_LANE, lane(remote), lane(Endpoint::new(remote.ip, 0))],
+        SocketRole::Local => [ALL_LANES].into(),
+        _ => [ANY_LANE..=ANY_LANE, lane(remote), lane(Endpoint::new(remote.ip, 0))].into(),
     }
 }
 

@@ -279,7 +279,7 @@ impl Cluster {
 }
 
 fn read_cluster(folder: &Path) -> Cluster {
-    let name = folder.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+    let name = folder.file_name().map_or_default(|name| name.to_string_lossy().into_owned());
     let facts = read_facts(&[folder.join("cluster.yaml")], &IstioInstallation::default())
         .unwrap_or_else(|error| panic!("{name}: {error}"));
     let calls: Vec<CallLine> = read_lines(&folder.join("calls.jsonl"));

@@ -505,7 +505,7 @@ fn requests_missing_facts_as_soon_as_a_connection_opens() {
     let mut lab = lab();
     let mut app = lab.connect(PLAIN, "10.244.1.20:9400");
     lab.accept_at(&mut app, ES);
-    assert!(!lab.first_requests(PLAIN).is_empty());
+    assert_ne!(lab.first_requests(PLAIN), []);
 }
 
 /// A tape lacks what the daemon looks up between two inputs.
@@ -523,7 +523,7 @@ fn a_look_up_between_inputs_changes_no_record() {
         records
     };
     let undisturbed = run(|_| ());
-    assert!(!undisturbed.is_empty());
+    assert_ne!(undisturbed, [] as [String; 0]);
     assert_eq!(run(|engine| assert!(engine.index().need_pods_at(ip("10.244.1.99"), Ktime(1)))), undisturbed);
 }
 

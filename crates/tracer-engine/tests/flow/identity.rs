@@ -320,7 +320,7 @@ fn records_for_callers(callers: &[(&str, &str)]) -> Vec<Record> {
         let owner = CgroupOwner {
             at: Ktime(2),
             cgroup: cgroup(lab.netns(caller)),
-            pod: Some((*uid).into()).filter(|_| *uid != "-"),
+            pod: (*uid != "-").then_some((*uid).into()),
         };
         engine.handle(Input::CgroupOwner(owner), &mut emit);
     }

@@ -379,7 +379,7 @@ impl Cluster {
         cluster.facts.push(Fact::Node(Node {
             name: "node-1".into(),
             addresses: [ip("192.0.2.1")].into_iter().collect(),
-            pod_cidrs: smallvec::smallvec!["10.244.1.0/24".parse().expect("a CIDR")],
+            pod_cidrs: ["10.244.1.0/24".parse().expect("a CIDR")].into(),
             kubelet_minor: None,
             locality: None,
         }));

@@ -301,7 +301,7 @@ fn reports_a_contradiction_with_candidates_and_evidence() {
         (Class::Undetermined, Some(Reason::FactsContradictEvidence))
     );
     assert!(record.verdict.candidates.iter().any(|candidate| candidate.reason == Reason::PlaintextToStrict));
-    assert!(!record.evidence.is_empty());
+    assert_ne!(record.evidence, []);
 }
 
 #[test]
@@ -460,7 +460,7 @@ fn ignores_loopback_connections() {
     let (at, from) = (process, app.client.local);
     lab.wire.accept(&mut app, at, endpoint("127.0.0.1:15000"), from);
     lab.wire.close(&app, Sender::Client);
-    assert!(flows(&lab.records_of_all()).is_empty());
+    assert_eq!(flows(&lab.records_of_all()), [] as [&tracer_engine::record::FlowRecord; 0]);
 }
 
 #[test]

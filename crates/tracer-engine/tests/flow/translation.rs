@@ -25,7 +25,7 @@ fn lab() -> Lab {
     cluster.facts.push(Fact::Node(Node {
         name: "node-2".into(),
         addresses,
-        pod_cidrs: smallvec::smallvec![],
+        pod_cidrs: smallvec::SmallVec::new(),
         kubelet_minor: None,
         locality: None,
     }));

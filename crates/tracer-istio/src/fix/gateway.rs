@@ -39,7 +39,7 @@ pub(super) fn find_last_leg(index: &Index, call: &Call, outcome: &Outcome) -> Op
     let cluster = outcome.routing.cluster.as_ref();
     let service = cluster.and_then(|own| Some((index.services_named(&own.host).first()?.addresses.first()?, own.port)));
     let to = service.map_or(call.to, |(address, port)| Endpoint::new(address.addr(), port));
-    let path = ExpectedPath { hop: hop.clone(), proxies: smallvec::smallvec![], ..outcome.path.clone() };
+    let path = ExpectedPath { hop: hop.clone(), proxies: smallvec::SmallVec::new(), ..outcome.path.clone() };
     Some((
         Call { from: CallSource::Pod(pod.clone()), to, sends: sends.clone(), uid: None, ..call.clone() },
         Outcome { security: *security, sends: sends.clone(), path, ..outcome.clone() },

@@ -66,7 +66,7 @@ pub(super) fn find_changed_ports(index: &Index, proposal: &[&Fact]) -> Vec<u16> 
     let mut numbers = Vec::new();
     for fact in proposal {
         let Fact::Service(Service { key, ports, .. }) = fact else { continue };
-        let old = index.service(key).and_then(|old| old.to_service()).map(|old| old.ports).unwrap_or_default();
+        let old = index.service(key).and_then(|old| old.to_service()).map_or_default(|old| old.ports);
         numbers.extend(ports.iter().filter(|port| !old.contains(port)).map(|port| port.port));
     }
     numbers.sort_unstable();

@@ -7,7 +7,6 @@ use crate::mesh::facts::{
 };
 use crate::mesh::index::Index;
 use crate::net::Name;
-use smallvec::smallvec;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
@@ -108,7 +107,7 @@ pub(super) fn merge_with_current(index: &Index, fact: &Fact) -> Result<Option<Fa
 
 /// Keeps the status that istiod has written, as far as it is about the same certificates.
 fn keep_gateway_status(gateway: &mut Gateway, current: Option<&Gateway>) {
-    gateway.addresses = current.map(|own| own.addresses.clone()).unwrap_or_default();
+    gateway.addresses = current.map_or_default(|own| own.addresses.clone());
     gateway.manager = current.map_or(gateway.manager.take(), |own| own.manager.clone());
     let current = current.filter(|current| current.client_checks == gateway.client_checks);
     keep_listener_status(&mut gateway.listeners, current.map_or(&[], |current| &current.listeners));
@@ -197,7 +196,7 @@ fn merge_pod(index: &Index, current: &Pod, manifest: &Pod) -> Pod {
 }
 
 pub(super) fn namespace_labels(index: &Index, name: &Name) -> Labels {
-    index.namespace(name).map(|known| known.labels.clone()).unwrap_or_default()
+    index.namespace(name).map_or_default(|known| known.labels.clone())
 }
 
 /// Returns how the pod takes part in the mesh after its labels have changed, or `None` if nothing changes.
@@ -228,7 +227,7 @@ fn merge_labels(current: &Labels, manifest: &Labels) -> Labels {
 /// `ValidateServiceUpdate` in Kubernetes).
 fn merge_service_kind(index: &Index, current: Option<&Service>, service: &Service) -> Result<ServiceKind, String> {
     let name = |kind: &ServiceKind| match kind {
-        ServiceKind::ClusterIp(ips) => ips.first().map(IpAddr::to_string).unwrap_or_default(),
+        ServiceKind::ClusterIp(ips) => ips.first().map_or_default(IpAddr::to_string),
         ServiceKind::Headless => "None".to_owned(),
         ServiceKind::ExternalName(_) => String::new(),
     };
@@ -236,7 +235,7 @@ fn merge_service_kind(index: &Index, current: Option<&Service>, service: &Servic
     match (current.map(|current| &current.kind), &service.kind) {
         (_, ServiceKind::ExternalName(_)) => Ok(service.kind.clone()),
         (None | Some(ServiceKind::ExternalName(_)), kind) if is_unset(kind) => {
-            Ok(ServiceKind::ClusterIp(smallvec![unallocated_address(index)]))
+            Ok(ServiceKind::ClusterIp([unallocated_address(index)].into()))
         }
         (None | Some(ServiceKind::ExternalName(_)), kind) => Ok(kind.clone()),
         (Some(current), kind) if is_unset(kind) || is_unset(current) || name(current) == name(kind) => {

@@ -122,7 +122,7 @@ impl DistinctConnection {
                 pod.ips.iter().copied().find(is_last).or(pod.ips.first().copied()).ok_or_else(no_server)?
             }
             Peer::Service(key) => {
-                let addresses = index.service(key).map(|service| &service.addresses[..]).unwrap_or_default();
+                let addresses = index.service(key).map_or_default(|service| &service.addresses[..]);
                 let mut addresses = addresses.iter().map(ipnet::IpNet::addr);
                 addresses.clone().find(is_last).or_else(|| addresses.next()).ok_or_else(no_server)?
             }

@@ -217,7 +217,7 @@ impl Review<'_> {
             }
             let timeouts = routes.http.iter().flat_map(|route| [&route.timeouts.request, &route.timeouts.per_try]);
             let longest = timeouts.flatten().map(|timeout| timeout.duration).filter(|own| !own.is_zero()).max();
-            let timeout = longest.map(|own| format!(" (up to {own:?})")).unwrap_or_default();
+            let timeout = longest.map_or_default(|own| format!(" (up to {own:?})"));
             let says = format!("stops applying its routes, retries and timeouts{timeout} {end}.");
             self.add(LossKind::StopsApplying, routes.to_string(), &says, is_of_service.then_some(&key));
         }

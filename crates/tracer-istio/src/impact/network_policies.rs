@@ -198,7 +198,7 @@ impl PlanBuilder<'_> {
                 self.wide_rules
                     .insert(format!("the rules of {name} apply to other workloads too; give it its own label"));
             }
-            let selector = own.map(|own| own.selector).unwrap_or_default();
+            let selector = own.map_or_default(|own| own.selector);
             let Some((_, _, known)) = merged.iter_mut().find(|(_, known, _)| is_shared && *known == selector) else {
                 merged.push((name, selector, rules));
                 continue;

@@ -70,11 +70,7 @@ pub(super) fn find_views(index: &Index, call: &Call, as_of: Ktime) -> Vec<PeerVi
         let sides = own.check(index).sides;
         found.extend(PolicyDirection::ALL.map(|direction| {
             let side = sides.iter().find(|side| side.direction == direction && side.may_deny());
-            PeerView {
-                kind: hash(&(ends, direction)),
-                pods,
-                risk: side.map(|own| own.risk.clone()).unwrap_or_default(),
-            }
+            PeerView { kind: hash(&(ends, direction)), pods, risk: side.map_or_default(|own| own.risk.clone()) }
         }));
     }
     found.sort_unstable();

@@ -16,13 +16,13 @@ pub(super) const STATUS_PORTS: [u16; 3] = [15020, 15021, 15090];
 /// The destinations of all outcomes of one call.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub(super) struct Reach {
-    pub(super) namespaces: SmallVec<[Name; 1]>,
+    pub(super) namespaces: SmallVec<Name, 1>,
     /// The hosts of the Services and ServiceEntries that choose the endpoint.
-    pub(super) hosts: SmallVec<[Name; 1]>,
+    pub(super) hosts: SmallVec<Name, 1>,
     /// The namespace and name of each workload.
-    pub(super) workloads: SmallVec<[ObjectKey; 1]>,
+    pub(super) workloads: SmallVec<ObjectKey, 1>,
     /// The same, with each port at which the call arrives.
-    pub(super) servers: SmallVec<[(ObjectKey, u16); 1]>,
+    pub(super) servers: SmallVec<(ObjectKey, u16), 1>,
     /// Whether an endpoint is neither a pod nor a node.
     is_outside: bool,
     /// A workload and a listener that the call reaches, although no container declares it.
@@ -175,7 +175,7 @@ fn find_default_endpoint(index: &Index, pod: &Pod, port: u16, as_of: Ktime) -> O
     listener.forwarded_port().map(Listener::Port)
 }
 
-fn add<T: PartialEq + Clone>(known: &mut SmallVec<[T; 1]>, value: &T) {
+fn add<T: PartialEq + Clone>(known: &mut SmallVec<T, 1>, value: &T) {
     if !known.contains(value) {
         known.push(value.clone());
     }

@@ -13,7 +13,7 @@ pub struct ClusterDomain {
 }
 
 /// The objects that a map stores under one key. Usually, there is only one.
-pub(crate) type SharedObjects<T> = SmallVec<[Arc<T>; 1]>;
+pub(crate) type SharedObjects<T> = SmallVec<Arc<T>, 1>;
 
 /// A map from hosts to objects. A host is either an exact name or begins with the wildcard `*`.
 #[derive(Debug)]

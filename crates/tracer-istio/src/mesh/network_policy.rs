@@ -67,7 +67,7 @@ pub enum WireEnd {
 pub struct WireCheck<'a> {
     pub connection: WireConnection,
     /// Egress comes first.
-    pub sides: SmallVec<[SideCheck<'a>; 2]>,
+    pub sides: SmallVec<SideCheck<'a>, 2>,
 }
 
 /// What the policies of one end decide.

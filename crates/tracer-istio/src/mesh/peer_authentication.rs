@@ -3,7 +3,7 @@
 use super::facts::{Enrolment, Labels, MeshConfig, MtlsMode, ObjectKey, PeerAuthentication, Pod};
 use super::index::Index;
 use super::proxy_scope::is_discovered;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::fmt;
 
 /// An mTLS mode and the policy that sets it.
@@ -29,9 +29,9 @@ pub enum MtlsModeSource<'a> {
 impl EffectiveMtlsMode<'_> {
     /// Returns the modes that may be in effect, normally just `self`. If the policy has a mode that mesh-tracer cannot
     /// read (`Unknown`), returns three guesses: STRICT, PERMISSIVE and DISABLE.
-    pub(crate) fn possible_modes(self) -> SmallVec<[Self; 1]> {
+    pub(crate) fn possible_modes(self) -> SmallVec<Self, 1> {
         if self.mode != MtlsMode::Unknown {
-            return smallvec![self];
+            return [self].into();
         }
         let modes = [MtlsMode::Strict, MtlsMode::Permissive, MtlsMode::Disable];
         modes.into_iter().map(|mode| Self { mode, ..self }).collect()

@@ -25,7 +25,7 @@ pub struct RegistryService {
     pub resolution: ServiceResolution,
     /// The virtual addresses. If there are none, a client's sidecar binds its listeners to the addresses of the
     /// endpoints, or to 0.0.0.0.
-    pub addresses: SmallVec<[IpNet; 1]>,
+    pub addresses: SmallVec<IpNet, 1>,
     pub ports: Arc<[RegistryPort]>,
     pub export_to: Option<ExportTo>,
     pub mesh_external: bool,

@@ -46,7 +46,7 @@ pub(crate) struct Waypoint<'a> {
 #[derive(Clone, Debug)]
 pub(crate) enum WaypointState<'a> {
     /// The ready pods, at least one. ztunnel chooses one of them.
-    Ready(SmallVec<[&'a Arc<Pod>; 2]>),
+    Ready(SmallVec<&'a Arc<Pod>, 2>),
     /// The waypoint's Service has a ready endpoint, but that endpoint's pod is not among the facts. This is normal for
     /// a waypoint on another node if the daemon runs with `--pods node`.
     PodUnknown,
@@ -141,9 +141,9 @@ fn find_waypoint<'a>(index: &'a Index, key: &ObjectKey, namespace: &Name, traffi
     if let Some(reason) = gateway.and_then(|_| find_refusal(index, key, None, namespace, traffic)) {
         return with_state(WaypointState::Ignored(reason));
     }
-    let pods: SmallVec<[_; 2]> = index.pods_in(&key.namespace).filter(|pod| is_pod_of(pod, key)).collect();
+    let pods: SmallVec<_, 2> = index.pods_in(&key.namespace).filter(|pod| is_pod_of(pod, key)).collect();
     let is_ready = |pod: &&Arc<Pod>| pod.ready && !pod.gone && !pod.ips.is_empty();
-    let ready: SmallVec<[_; 2]> = pods.iter().copied().filter(is_ready).collect();
+    let ready: SmallVec<_, 2> = pods.iter().copied().filter(is_ready).collect();
     let example = ready.first().or(pods.first()).map(|pod| &***pod);
     if let Some(reason) = find_refusal(index, key, example, namespace, traffic) {
         return with_state(WaypointState::Ignored(reason));
@@ -219,7 +219,7 @@ fn find_policy_namespaces<'n>(
     mesh: &'n MeshConfig,
     waypoint: Option<&'n ObjectKey>,
     service: Option<&'n RegistryService>,
-) -> SmallVec<[&'n Name; 3]> {
+) -> SmallVec<&'n Name, 3> {
     let mut namespaces = SmallVec::new();
     let keys = waypoint.into_iter().chain(service.map(|service| &service.key));
     for namespace in [&mesh.root_namespace].into_iter().chain(keys.map(|key| &key.namespace)) {
@@ -321,7 +321,7 @@ impl<'w, 'a> WaypointScope<'w, 'a> {
 
     /// Returns the namespaces whose policies can apply to a call (`ListAuthorizationPolicies`). `service` is the called
     /// Service, or `None` for a call to the address of a pod.
-    pub(crate) fn policy_namespaces(&self, service: Option<&'a RegistryService>) -> SmallVec<[&'a Name; 3]> {
+    pub(crate) fn policy_namespaces(&self, service: Option<&'a RegistryService>) -> SmallVec<&'a Name, 3> {
         find_policy_namespaces(self.proxy.index, self.proxy.mesh, Some(&self.proxy.proxy.key), service)
     }
 

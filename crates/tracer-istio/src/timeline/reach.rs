@@ -74,7 +74,7 @@ pub(super) fn of_known_object(index: &Index, kind: Kind, key: &ObjectKey) -> Vec
         let hosts = services.iter().map(|service| service.hostname.clone());
         return of_service(hosts, services.first().map(|service| &service.selector));
     }
-    index.undo_delta(kind, key).fact().map(|fact| of_object(fact, index.domain())).unwrap_or_default()
+    index.undo_delta(kind, key).fact().map_or_default(|fact| of_object(fact, index.domain()))
 }
 
 /// Returns the listeners that depend on an object.

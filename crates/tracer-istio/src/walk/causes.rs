@@ -187,5 +187,5 @@ fn select_causes<const N: usize>(conditions: [(bool, Cause); N]) -> Causes {
 }
 
 fn single(cause: Cause) -> Causes {
-    Causes::from_slice(&[cause])
+    Causes::from([cause])
 }

@@ -136,7 +136,7 @@ pub(super) struct HopEndpoint<'a> {
     pub(super) address: Endpoint,
     /// The addresses of the tunnels that lead to this endpoint. The proxy connects to one of them, so the source's
     /// kernel shows that address instead of `address`.
-    pub(super) via: SmallVec<[Endpoint; 1]>,
+    pub(super) via: SmallVec<Endpoint, 1>,
     pub(super) pod: Option<&'a Arc<Pod>>,
     /// The endpoint is a workload outside of Kubernetes, and a proxy of the mesh runs there.
     pub(super) has_external_proxy: bool,
@@ -326,7 +326,7 @@ impl SourceDecisions<'_> {
             cluster: self.cluster.as_ref().map(ChosenCluster::envoy_cluster),
             decided_by: self.decided_by.clone(),
             forwarded: self.forwarded.clone(),
-            timeouts: self.route.map(|route| route.timeouts.clone()).unwrap_or_default(),
+            timeouts: self.route.map_or_default(|route| route.timeouts.clone()),
         }
     }
 

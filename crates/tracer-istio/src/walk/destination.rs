@@ -11,7 +11,7 @@ use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::xds::client_tls::HopEncryption;
 use crate::mesh::xds::inbound;
 use crate::net::INBOUND_PORT;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 /// The kind of the application's first bytes, as far as inbound filter chains distinguish it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,9 +32,9 @@ pub(super) enum PayloadKind {
 pub(super) fn expand_unknown_mode<'a>(
     context: &CallContext<'a>,
     endpoint: &HopEndpoint<'a>,
-) -> SmallVec<[HopEndpoint<'a>; 1]> {
+) -> SmallVec<HopEndpoint<'a>, 1> {
     let Some(mode) = endpoint.pod.and_then(|pod| pod_mtls_mode(context.index, pod, endpoint.address.port)) else {
-        return smallvec![endpoint.clone()];
+        return [endpoint.clone()].into();
     };
     // The PeerAuthentication with the unknown mode may also decide whether the client's proxy uses mTLS. If so, the
     // simulation has already assumed a mode for that policy at the source, and must assume the same mode at the

@@ -138,7 +138,7 @@ pub(super) fn possible_first_bytes(
         let with_host = hosts.into_iter().map(|host| http_request(http2, Some(host)));
         std::iter::once(http_request(http2, None)).chain(with_host).collect()
     };
-    let hellos = |alpn: &SmallVec<[Name; 4]>| -> Vec<ClientBytes> {
+    let hellos = |alpn: &SmallVec<Name, 4>| -> Vec<ClientBytes> {
         let chains = listener.into_iter().flat_map(|listener| &listener.tcp_chains);
         let chains = chains.filter(|chain| chain.accepts_address(to.ip));
         let with_sni = chains.flat_map(|chain| &chain.server_names).map(|name| client_hello(Some(name.clone()), alpn));
@@ -200,6 +200,6 @@ fn http_request(http2: bool, host: Option<Name>) -> ClientBytes {
     ClientBytes::Http { http2, host: host.map_or(MaybeKnown::Unknown, |host| MaybeKnown::Known(Some(host))) }
 }
 
-fn client_hello(sni: Option<Name>, alpn: &SmallVec<[Name; 4]>) -> ClientBytes {
+fn client_hello(sni: Option<Name>, alpn: &SmallVec<Name, 4>) -> ClientBytes {
     ClientBytes::Tls { sni: sni.map_or(MaybeKnown::Unknown, |name| MaybeKnown::Known(Some(name))), alpn: alpn.clone() }
 }

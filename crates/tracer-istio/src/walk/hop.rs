@@ -22,7 +22,7 @@ use crate::mesh::xds::client_tls::{ClientTlsChoice, HopEncryption};
 use crate::mesh::xds::cluster::OutboundCluster;
 use crate::net::{Endpoint, HBONE_PORT};
 use crate::verdict::{Cause, Causes, Class, Reason, Security};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::sync::Arc;
 
 /// The end of a path on which the source's proxy opens no upstream connection.
@@ -56,10 +56,8 @@ pub(super) fn end_at_source<'a, T: Trace>(
     out: &mut Outcomes,
 ) {
     let SourceEnd { reason, cause, status, gives_up } = end;
-    let causes = cause.map_or_else(
-        || causes::find_source_causes(context, &path.decisions, reason),
-        |cause| Causes::from_slice(&[cause]),
-    );
+    let causes = cause
+        .map_or_else(|| causes::find_source_causes(context, &path.decisions, reason), |cause| Causes::from([cause]));
     caveats::add_caveats(context, &mut path, std::iter::empty());
     let extensions = caveats::find_extension_caveats(context, &path, &[], None);
     path.caveats.extend(extensions);
@@ -143,7 +141,7 @@ pub(super) fn end_at_endpoints<'a, T: Trace>(
         // A rejection at the destination stands, even if a policy may drop the connection before.
         let is_rejected = arrived.as_ref().is_some_and(|result| result.reason.class() == Class::Rejected);
         if let Some(side) = check.as_ref().and_then(WireCheck::possible_denial).filter(|_| !is_rejected) {
-            let causes = Causes::from_slice(&[side.cause()]);
+            let causes = Causes::from([side.cause()]);
             add(HopResult::unconnected(Reason::NetworkPolicyDenied, causes, endpoint), endpoint, check.clone());
         }
         if let Some(result) = arrived {
@@ -281,7 +279,7 @@ fn evaluate_endpoint<'a, T: Trace>(
         return HopResult::unconnected(reason, Causes::new(), endpoint);
     }
     if let Some(cause) = ambient::find_fault_at(context, endpoint) {
-        return HopResult::unconnected(Reason::ZtunnelNotServing, Causes::from_slice(&[cause]), endpoint);
+        return HopResult::unconnected(Reason::ZtunnelNotServing, Causes::from([cause]), endpoint);
     }
     let has_external_proxy = || endpoint.has_external_proxy || context.index.has_external_proxy(endpoint.address.ip);
     let mut decision = match endpoint.pod {
@@ -338,7 +336,7 @@ fn evaluate_endpoint<'a, T: Trace>(
         ArrivalEnd::NotForwarded => Reason::Blackhole,
     };
     let causes = match (reason, payload) {
-        (Reason::NotHttpOnHttpPort, PayloadKind::InvalidHttp) => Causes::from_slice(&[Cause::InvalidRequest]),
+        (Reason::NotHttpOnHttpPort, PayloadKind::InvalidHttp) => Causes::from([Cause::InvalidRequest]),
         // `find_causes` explains why a call is plaintext. If a policy refuses the call, the plaintext is usually not to
         // blame. But ztunnel may deny a call only because plaintext carries no client
         // identity (`lacks_only_identity`). Then the causes are useful.
@@ -559,8 +557,8 @@ impl<'a> HopEndpoint<'a> {
     }
 }
 
-fn hbone_address(address: Endpoint) -> SmallVec<[Endpoint; 1]> {
-    smallvec![Endpoint { port: HBONE_PORT, ..address }]
+fn hbone_address(address: Endpoint) -> SmallVec<Endpoint, 1> {
+    [Endpoint { port: HBONE_PORT, ..address }].into()
 }
 
 fn accepts_certificate(

@@ -100,7 +100,7 @@ pub enum ClientBytes {
     },
     Tls {
         sni: MaybeKnown<Option<Name>>,
-        alpn: SmallVec<[Name; 4]>,
+        alpn: SmallVec<Name, 4>,
     },
     /// Bytes that are neither HTTP nor TLS.
     Other,
@@ -197,7 +197,7 @@ pub struct ExpectedPath {
     pub arrival: Option<DestinationArrival>,
 }
 
-pub type PassedProxies = SmallVec<[Component; 8]>;
+pub type PassedProxies = SmallVec<Component, 8>;
 
 /// The connection between the source and the destination.
 #[derive(Clone, PartialEq, Eq, Debug)]

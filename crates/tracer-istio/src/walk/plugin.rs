@@ -83,7 +83,7 @@ fn simulate_translation<T: Trace>(context: &CallContext<'_>, setting: &PluginSet
         let is_as_intended = |own: &Outcome| own.reason == outcome.reason || own.reason == Reason::NoHealthyUpstream;
         let has_text = cause_rows(outcome.reason).any(|(cause, _)| cause == Cause::SocketLoadBalancing);
         if has_text && !intended.iter().all(is_as_intended) {
-            outcome.causes = Causes::from_slice(&[Cause::SocketLoadBalancing]);
+            outcome.causes = Causes::from([Cause::SocketLoadBalancing]);
         }
         outcome.caveats.push(Caveat::Note(GapKind::NetworkPlugin, setting.describe()));
     }

@@ -162,7 +162,7 @@ fn end_at_gone_pod<'a, T: Trace>(
         || format!("Pod {pod} had this IP and no longer exists"),
     );
     let hop = Hop { to: HopTarget::OneOf(vec![tunnel]), via: vec![tunnel], begins: HopBytes::Hbone, cluster: None };
-    let causes = Causes::from_slice(&[Cause::WaypointNotReady]);
+    let causes = Causes::from([Cause::WaypointNotReady]);
     Outcome { causes, ..uncertain_outcome(path, Reason::StalePodIp, hop, None) }
 }
 
@@ -179,7 +179,7 @@ fn uncertain_outcome<T: Trace>(
         source_sniffs: false,
         source_gives_up: false,
         http_chain: false,
-        proxies: smallvec::smallvec![Component::Waypoint],
+        proxies: [Component::Waypoint].into(),
         proxy_answers: None,
         hop: Some(hop),
         arrival,
@@ -269,7 +269,7 @@ fn pass_network_policies<'a, T: Trace>(
         let mut denied = tunnel.clone();
         network_policy::describe(context, &mut denied, std::slice::from_ref(check), true);
         let hop = Hop { to: HopTarget::OneOf(via.to_vec()), via: via.to_vec(), begins: HopBytes::Hbone, cluster: None };
-        let causes = Causes::from_slice(&[side.cause()]);
+        let causes = Causes::from([side.cause()]);
         out.push(Outcome { causes, ..uncertain_outcome(denied, Reason::NetworkPolicyDenied, hop, None) });
     }
     checks.retain(|check| check.denial().is_none());

@@ -2,7 +2,6 @@
 //! proxy.
 
 use crate::mesh::{Mesh, TestPort, addr, app_label, client_hello, destination, http, key, route, tls};
-use smallvec::smallvec;
 use std::sync::Arc;
 use tracer_istio::mesh::facts::*;
 use tracer_istio::net::{Endpoint, Ktime};
@@ -352,7 +351,7 @@ fn keeps_the_subset_in_the_sni_of_a_gateway() {
     mesh.pod_with("app/gateway", "10.0.0.7", |pod| pod.enrolment = Enrolment::Gateway.into());
     mesh.cluster_ip("app/web", "10.96.0.1", &[("http", 80)], &["app/db-0"]);
     let sni = "outbound_.80_.green_.web.app.svc.cluster.local";
-    let sends = ClientBytes::Tls { sni: MaybeKnown::Known(Some(sni.into())), alpn: smallvec!["istio-http/1.1".into()] };
+    let sends = ClientBytes::Tls { sni: MaybeKnown::Known(Some(sni.into())), alpn: ["istio-http/1.1".into()].into() };
     let hop = mesh.walk_one("app/gateway", "10.0.0.2:80", sends).path.hop.expect("a hop");
     assert!(matches!(&hop.begins, HopBytes::MeshTls { sni: sent, .. } if **sent == *sni), "{hop:?}");
 }
@@ -495,7 +494,7 @@ fn dns_names_and_addresses_can_share_a_cluster() {
 #[test]
 fn only_proxies_know_workload_entries() {
     let mut mesh = Mesh::strict();
-    mesh.service("app/vm", ServiceKind::ClusterIp(smallvec![addr("10.96.0.1")]), &[("http", 80)], &[], |service| {
+    mesh.service("app/vm", ServiceKind::ClusterIp([addr("10.96.0.1")].into()), &[("http", 80)], &[], |service| {
         service.selector = app_label("vm");
     });
     mesh.upsert(Fact::WorkloadEntry(ExternalWorkload {

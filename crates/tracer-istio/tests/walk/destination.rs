@@ -3,7 +3,6 @@
 
 use crate::mesh::{Mesh, app_label, authorization, call, client_hello, http, key, tls};
 use MtlsMode::{Disable, Permissive, Strict, Unset};
-use smallvec::smallvec;
 use std::sync::Arc;
 use tracer_istio::mesh::facts::{
     Attribute, AttributeMatch, AuthorizationAction, ClientTlsMode, Enrolment, ExportTo, Fact, IngressListener,
@@ -97,7 +96,7 @@ fn connects_to_the_target_port_of_a_service_entry_without_endpoints() {
 
 #[test]
 fn requires_a_certificate_for_application_tls_with_istio_alpn() {
-    let sends = ClientBytes::Tls { sni: MaybeKnown::Known(None), alpn: smallvec!["istio".into()] };
+    let sends = ClientBytes::Tls { sni: MaybeKnown::Known(None), alpn: ["istio".into()].into() };
     assert_eq!(arrival_end(&mesh_with_mode(MtlsMode::Permissive), TCP, sends), ArrivalEnd::HandshakeFails);
 }
 

@@ -4,7 +4,6 @@
 //! commands to the cluster's objects, and checks that the rejected calls work afterwards.
 
 use crate::mesh::{Mesh, addr, app_label, call, client_hello, http, key, tls};
-use smallvec::smallvec;
 use tracer_istio::fix::{CallEvidence, Fix, ObjectChange, RejectedCall, find_fix};
 use tracer_istio::mesh::facts::*;
 use tracer_istio::net::Ktime;
@@ -213,7 +212,7 @@ fn warns_about_every_port_that_loses_mutual_tls() {
     let ports = [("tcp-a", 9000), ("tcp-b", 9001), ("tcp-c", 9002), ("tcp-d", 9003)];
     for (kind, to, affected) in [
         (ServiceKind::Headless, "10.0.0.2:9000", "9000, 9001"),
-        (ServiceKind::ClusterIp(smallvec![addr("10.96.0.1")]), "10.96.0.1:9000", "9000, 9001, 9003"),
+        (ServiceKind::ClusterIp([addr("10.96.0.1")].into()), "10.96.0.1:9000", "9000, 9001, 9003"),
     ] {
         let mut mesh = Mesh::strict();
         mesh.mtls_mode("istio-system", MtlsMode::Permissive);

@@ -2,7 +2,7 @@
 //! not depend on the order of changes.
 
 use crate::mesh::{Mesh, addr, app_label, authorization, call, config_map, destination, http, key, route, tls};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use std::net::IpAddr;
 use std::time::Duration;
 use tracer_istio::mesh::facts::*;
@@ -164,8 +164,8 @@ fn explains_why_an_address_has_no_pod() {
     assert_eq!(resolve_owner(&index, at(1)), "External");
     let node = Node {
         name: "n1".into(),
-        addresses: smallvec![addr("192.168.0.1")],
-        pod_cidrs: smallvec!["10.0.0.0/24".parse().unwrap()],
+        addresses: [addr("192.168.0.1")].into(),
+        pod_cidrs: ["10.0.0.0/24".parse().unwrap()].into(),
         kubelet_minor: None,
         locality: None,
     };
@@ -191,8 +191,8 @@ fn looks_a_pod_up_by_its_address_if_the_cluster_ignores_pod_cidrs() {
         for (name, cidr) in [("n1", "10.0.1.0/24"), ("n2", "10.0.2.0/24")] {
             let node = Node {
                 name: name.into(),
-                addresses: smallvec![],
-                pod_cidrs: smallvec![cidr.parse().unwrap()],
+                addresses: SmallVec::new(),
+                pod_cidrs: [cidr.parse().unwrap()].into(),
                 kubelet_minor: None,
                 locality: None,
             };
@@ -215,7 +215,7 @@ fn looks_a_pod_up_by_its_address_if_the_cluster_ignores_pod_cidrs() {
 fn a_new_node_keeps_the_addresses_of_its_predecessor() {
     let mut index = synced();
     for name in ["old", "new"] {
-        let (addresses, pod_cidrs) = (smallvec![addr("192.168.0.1")], smallvec!["10.0.0.0/24".parse().unwrap()]);
+        let (addresses, pod_cidrs) = ([addr("192.168.0.1")].into(), ["10.0.0.0/24".parse().unwrap()].into());
         let node = Node { name: name.into(), addresses, pod_cidrs, kubelet_minor: None, locality: None };
         index.apply(at(1), &Delta::Upsert(Box::new(Fact::Node(node))));
     }
@@ -331,8 +331,8 @@ fn every_kind() -> Vec<Delta> {
         Fact::Namespace(Namespace { name: "app".into(), labels: Labels::default() }),
         Fact::Node(Node {
             name: "n1".into(),
-            addresses: smallvec![addr("192.168.0.1")],
-            pod_cidrs: smallvec![],
+            addresses: [addr("192.168.0.1")].into(),
+            pod_cidrs: SmallVec::new(),
             kubelet_minor: None,
             locality: None,
         }),
@@ -341,7 +341,7 @@ fn every_kind() -> Vec<Delta> {
         Fact::Service(Service {
             key: key("app/web"),
             created: Timestamp(3),
-            kind: ServiceKind::ClusterIp(smallvec![addr("10.96.0.1")]),
+            kind: ServiceKind::ClusterIp([addr("10.96.0.1")].into()),
             ports: vec![port],
             selector: Labels::default(),
             export_to: None,

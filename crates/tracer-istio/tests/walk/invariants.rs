@@ -4,7 +4,6 @@
 use crate::mesh::{Mesh, TestPort, addr, app_label, call, client_hello, destination, http, key, route};
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseError;
-use smallvec::smallvec;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -46,7 +45,7 @@ fn build_mesh(choices: &[u8]) -> Mesh {
         let name = format!("{}/s{n}", NAMESPACES[pick(2)]);
         let kind = match pick(5) {
             0 => ServiceKind::ExternalName("s0.a.svc.cluster.local".into()),
-            1 | 2 => ServiceKind::ClusterIp(smallvec![addr(&format!("10.96.0.{n}"))]),
+            1 | 2 => ServiceKind::ClusterIp([addr(&format!("10.96.0.{n}"))].into()),
             _ => ServiceKind::Headless,
         };
         let first = pick(4);

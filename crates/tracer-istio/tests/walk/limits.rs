@@ -43,7 +43,7 @@ fn set_rule<'m>(mesh: &'m mut Mesh, name: &str, host: &str, policy: TrafficPolic
 }
 
 fn describe(setting: Option<Setting<String>>) -> String {
-    setting.map(|Setting { value, source }| format!("{value} in {source}")).unwrap_or_default()
+    setting.map_or_default(|Setting { value, source }| format!("{value} in {source}"))
 }
 
 fn timed(route: HttpRoute, seconds: u64) -> HttpRoute {

@@ -1,6 +1,6 @@
 //! A builder for small meshes, and functions that simulate calls in them. Names have the form `namespace/name`.
 
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use tracer_istio::mesh::facts::*;
 use tracer_istio::mesh::index::Index;
@@ -102,7 +102,7 @@ impl Mesh {
         ports: &[P],
         pods: &[&str],
     ) -> &mut Self {
-        self.service(name, ServiceKind::ClusterIp(smallvec![addr(ip)]), ports, pods, |_| {})
+        self.service(name, ServiceKind::ClusterIp([addr(ip)].into()), ports, pods, |_| {})
     }
 
     pub(crate) fn service<P: Into<TestPort> + Copy>(
@@ -336,7 +336,7 @@ pub(crate) fn http(host: &str) -> ClientBytes {
 }
 
 pub(crate) fn client_hello(sni: &str) -> ClientBytes {
-    ClientBytes::Tls { sni: MaybeKnown::Known(Some(sni.into())), alpn: smallvec![] }
+    ClientBytes::Tls { sni: MaybeKnown::Known(Some(sni.into())), alpn: SmallVec::new() }
 }
 
 pub(crate) fn key(name: &str) -> ObjectKey {
@@ -417,7 +417,7 @@ fn pod(name: &str, ip: &str, created: Timestamp) -> Pod {
                 mode: InterceptionMode::Redirect,
                 outbound_port: 15001,
                 inbound_port: 15006,
-                proxy_uids: smallvec![1337],
+                proxy_uids: [1337].into(),
                 include_outbound_ranges: Selection::All,
                 exclude_outbound_ranges: Vec::new(),
                 include_outbound_ports: Vec::new(),

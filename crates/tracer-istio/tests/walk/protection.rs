@@ -3,7 +3,6 @@
 
 use crate::mesh::{Mesh, addr, app_label, call, client_hello, destination, http, key, route};
 use crate::network_policy::deny;
-use smallvec::smallvec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
@@ -93,7 +92,7 @@ fn build_mesh(seed: u64) -> Mesh {
         mesh.change_capture(SERVER, |capture| capture.exclude_inbound_ports.push(9000));
     }
     let mut services =
-        [("shop/web", ServiceKind::ClusterIp(smallvec![addr("10.96.0.1")])), ("shop/peers", ServiceKind::Headless)];
+        [("shop/web", ServiceKind::ClusterIp([addr("10.96.0.1")].into())), ("shop/peers", ServiceKind::Headless)];
     services.rotate_left(choices.below(2));
     for (name, kind) in services {
         let names = [["http-a", "tcp-a", "a"], ["http-b", "tcp-b", "b"], ["http-c", "tcp-c", "c"]];

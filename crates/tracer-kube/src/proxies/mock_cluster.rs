@@ -65,7 +65,6 @@ impl MockCluster {
     }
 
     async fn forward(self, stream: DuplexStream, port: u16) -> Result<(), BoxError> {
-        #[expect(clippy::result_large_err, reason = "tungstenite sets the type")]
         let choose_protocol = |_: &server::Request, mut response: server::Response| {
             response.headers_mut().insert("sec-websocket-protocol", "v4.channel.k8s.io".parse().unwrap());
             Ok(response)

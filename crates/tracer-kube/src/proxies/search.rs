@@ -68,7 +68,7 @@ async fn list_pods(
     query: String,
     deadline: Instant,
 ) -> Result<Vec<ListedPod>, WitnessError> {
-    let scope = namespace.map(|namespace| format!("/namespaces/{}", escape(namespace))).unwrap_or_default();
+    let scope = namespace.map_or_default(|namespace| format!("/namespaces/{}", escape(namespace)));
     let path = format!("/api/v1{scope}/pods?limit={MAX_PODS}{query}");
     let get = ApiGet { right: ("list", "pods"), max_bytes: MAX_LIST_BYTES, ..ApiGet::object(path, "pods") };
     let page: PodPage =

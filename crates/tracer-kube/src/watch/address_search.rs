@@ -189,7 +189,7 @@ impl AddressSearch {
 
     /// Returns the namespaces in which the last survey found this address. The pods may be gone by now.
     pub(super) fn suggest_namespaces(&self, ip: IpAddr) -> BTreeSet<String> {
-        self.survey.as_ref().map(|(_, pods)| pods.namespaces_of(ip)).unwrap_or_default()
+        self.survey.as_ref().map_or_default(|(_, pods)| pods.namespaces_of(ip))
     }
 
     /// Returns whether a survey has just shown that no pod has this address.

@@ -26,7 +26,7 @@ impl WatchedCollection {
             _ => return Vec::new(),
         };
         let Some(account) = find_account(why) else { return Vec::new() };
-        let only = self.kind.only_name().map(|name| format!(" --resource-name={name}")).unwrap_or_default();
+        let only = self.kind.only_name().map_or_default(|name| format!(" --resource-name={name}"));
         vec![
             format!("kubectl{scope} create {role} {name} --verb=list,watch --resource={resource}{only}"),
             format!("kubectl{scope} create {role}binding {name} --{role}={name} --serviceaccount={account}"),

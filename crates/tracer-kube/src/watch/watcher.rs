@@ -98,7 +98,7 @@ impl WatcherSettings {
 
     /// Returns a client that counts its responses as activity of this kind.
     pub(super) fn client(&self, kind: ObjectKind) -> Client {
-        self.connection.client(self.activity.get(&kind).map(Arc::clone).unwrap_or_default())
+        self.connection.client(self.activity.get(&kind).map_or_default(Arc::clone))
     }
 
     pub(super) fn create_watcher(

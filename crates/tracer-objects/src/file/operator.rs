@@ -50,7 +50,7 @@ const PORTS: &str = r#"[{"name": "status-port", "port": 15021, "targetPort": 150
 /// Returns the objects for an IstioOperator that has not been applied, or `None` for any other object. `exists` returns
 /// whether the input has an object of this kind, namespace and name.
 pub(super) fn expand(object: &SourceObject, exists: &dyn Fn(&str, &str, &str) -> bool) -> Option<Vec<SourceObject>> {
-    let spec = Some(&object.value["spec"]).filter(|_| is_pending(object) && object.kind() == "IstioOperator")?;
+    let spec = (is_pending(object) && object.kind() == "IstioOperator").then_some(&object.value["spec"])?;
     let profile = spec["profile"].as_str().unwrap_or("default");
     let components = &spec["components"];
     let needed = &["base", "pilot", "cni", "ztunnel"][..if profile == "ambient" { 4 } else { 2 }];

@@ -30,10 +30,10 @@ const LOCALITY_LABELS: [&[&str]; 3] = [
 pub(super) fn lower_node(node: &object::Node, values: &mut ValueParser) -> Node {
     let object::Node { metadata, spec, status } = node;
     let addresses = status.addresses.iter().enumerate().filter(|(_, address)| address.r#type.ends_with("IP"));
-    let addresses: SmallVec<_> = addresses
+    let addresses: SmallVec<_, _> = addresses
         .filter_map(|(at, address)| values.parse_ip(format_args!("status.addresses[{at}].address"), &address.address))
         .collect();
-    let mut pod_cidrs: SmallVec<_> = spec
+    let mut pod_cidrs: SmallVec<_, _> = spec
         .pod_cidrs
         .iter()
         .enumerate()
@@ -98,7 +98,7 @@ fn lower_service_kind(spec: &object::ServiceSpec, values: &mut ValueParser) -> S
         return ServiceKind::Headless;
     }
     let cluster_ips = spec.cluster_ips.iter().enumerate();
-    let mut ips: SmallVec<_> =
+    let mut ips: SmallVec<_, _> =
         cluster_ips.filter_map(|(at, ip)| values.parse_ip(format_args!("spec.clusterIPs[{at}]"), ip)).collect();
     if spec.cluster_ips.is_empty() && !spec.cluster_ip.is_empty() {
         ips.extend(values.parse_ip("spec.clusterIP", &spec.cluster_ip));

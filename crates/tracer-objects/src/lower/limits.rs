@@ -64,7 +64,7 @@ pub(super) fn lower_proxy_config(config: &EmbeddedProxyConfig) -> ProxySettings 
 
 /// Lowers a pod's annotation `proxy.istio.io/config`.
 pub(super) fn lower_proxy_annotation(annotations: &object::Annotations) -> ProxySettings {
-    EmbeddedProxyConfig::of(annotations).as_ref().map(lower_proxy_config).unwrap_or_default()
+    EmbeddedProxyConfig::of(annotations).as_ref().map_or_default(lower_proxy_config)
 }
 
 /// Lowers a timeout. `route` names the route that has it.

@@ -4,7 +4,6 @@ use super::containers::{lower_container_ports, lower_early_init_containers, lowe
 use super::limits::{lower_lifecycle, lower_proxy_annotation, lower_shutdown};
 use super::values::{ValueParser, to_labels, to_name, to_object_key, to_optional_name};
 use crate::object::{self, Annotations, Container, Metadata, OwnerReference, PodSpec, PodStatus, TOO_LARGE};
-use smallvec::smallvec;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -204,7 +203,7 @@ fn lower_enrolment(metadata: &Metadata, spec: &PodSpec, values: &mut ValueParser
     if capture.is_some_and(|container| container.lacks_arguments) {
         values.add_unread("capture container: argument list", "", TOO_LARGE);
     }
-    let capture_args = capture.map(|container| &*container.args).unwrap_or_default();
+    let capture_args = capture.map_or_default(|container| &*container.args);
     Enrolment::Sidecar(SidecarProxy {
         version: proxy.image.as_deref().and_then(image_tag),
         revision: parse_revision(status, values),
@@ -387,7 +386,7 @@ fn lower_capture_rules(args: &[String], annotations: &Annotations, values: &mut 
         mode: mode.unwrap_or(InterceptionMode::Redirect),
         outbound_port: port('p', OUTBOUND_PORT, values),
         inbound_port: port('z', INBOUND_PORT, values),
-        proxy_uids: uids.unwrap_or_else(|| smallvec![1337]),
+        proxy_uids: uids.unwrap_or_else(|| [1337].into()),
         include_outbound_ranges: parse_selection(include_ranges, |field, text| values.parse_range(field, text)),
         exclude_outbound_ranges: parse_list(exclude_ranges, |field, text| values.parse_range(field, text)),
         include_outbound_ports: parse_list(include_outbound, |field, text| values.parse_port(field, text)),
@@ -492,7 +491,7 @@ mod tests {
             mode: InterceptionMode::Tproxy,
             outbound_port: 15001,
             inbound_port: 15006,
-            proxy_uids: smallvec![1337, 1338],
+            proxy_uids: [1337, 1338].into(),
             include_outbound_ranges: Selection::Only(vec!["10.0.0.0/8".parse().expect("a range")]),
             exclude_outbound_ranges: vec!["10.1.0.0/16".parse().expect("a range")],
             include_outbound_ports: Vec::new(),

@@ -378,7 +378,7 @@ impl From<FullContainer> for Container {
         if name == Self::PROXY {
             let role =
                 args.iter().skip_while(|word| word.0 != "proxy").nth(1).filter(|role| Self::ROLES.contains(&&*role.0));
-            let args = role.map(|role| vec!["proxy".to_owned(), role.0.clone()]).unwrap_or_default();
+            let args = role.map_or_default(|role| vec!["proxy".to_owned(), role.0.clone()]);
             Self { name, image, args, env, ..common }
         } else if Self::CAPTURE.contains(&&*name) {
             let (all, mut size) = (args.len(), 0);

@@ -152,7 +152,7 @@ fn accepts_deep_objects_of_unknown_kinds() {
     assert_eq!(facts(&format!("{{apiVersion: x/v1, kind: Deep, spec: {deep}}}")).len(), 0);
     let too_deep = (0..100_000).fold(String::new(), |inner, _| inner + "{a: ");
     let (_, _, why) = syntax_error(&too_deep);
-    assert!(!why.is_empty());
+    assert_ne!(why, "");
 }
 
 /// A test case that replaces the text `valid` in `object` with the text `invalid`. `unread` is the name by which the

@@ -158,8 +158,7 @@ fn reads_pools_of_rules_sidecars_and_the_mesh() {
 }
 
 fn describe(RouteTimeouts { request, per_try }: &RouteTimeouts) -> [String; 2] {
-    [request, per_try]
-        .map(|own| own.as_ref().map(|own| format!("{:?} {}", own.duration, own.route)).unwrap_or_default())
+    [request, per_try].map(|own| own.as_ref().map_or_default(|own| format!("{:?} {}", own.duration, own.route)))
 }
 
 #[test]

@@ -77,7 +77,7 @@ const NAMES: [(&str, Field); 9] = [
 static HUFFMAN_NAMES: LazyLock<[Vec<u8>; NAMES.len()]> = LazyLock::new(|| {
     NAMES.map(|(name, _)| {
         let mut code = Vec::new();
-        httlib_huffman::encode(name.as_bytes(), &mut code).map(|()| code).unwrap_or_default()
+        httlib_huffman::encode(name.as_bytes(), &mut code).map_or_default(|()| code)
     })
 });
 
@@ -124,7 +124,7 @@ pub(super) struct Head {
     pub has_unknown: bool,
     pub unnamed_status: UnnamedStatus,
     /// The first fields, each with the serial of its entry.
-    fields: SmallVec<[(Field, Option<i64>); MAX_KEPT_FIELDS]>,
+    fields: SmallVec<(Field, Option<i64>), MAX_KEPT_FIELDS>,
     /// Whether the block has more than `fields`.
     is_partial: bool,
 }

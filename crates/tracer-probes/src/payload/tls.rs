@@ -94,8 +94,8 @@ fn parse_server_name(mut list: Cursor<'_>) -> Option<Name> {
 /// Returns the first `MAX_PROTOCOLS` protocols. If one of Istio's own protocols comes later in the list, it replaces
 /// the last protocol of the result. Istio's protocol must be kept, because it decides which filter chain a proxy
 /// chooses.
-fn parse_protocols(mut list: Cursor<'_>) -> SmallVec<[Name; MAX_PROTOCOLS]> {
-    let mut names: SmallVec<[Name; MAX_PROTOCOLS]> = SmallVec::new();
+fn parse_protocols(mut list: Cursor<'_>) -> SmallVec<Name, MAX_PROTOCOLS> {
+    let mut names: SmallVec<Name, MAX_PROTOCOLS> = SmallVec::new();
     let Some((mut list, _)) = list.vector16() else { return names };
     while let Some(name) = list.vector8() {
         let Some(name) = printable(name.0) else { continue };

@@ -248,7 +248,7 @@ async fn a_container_without_room_for_a_budget_is_described_until_idle_budgets_e
             .flatten()
             .any(|(_, value)| value[std::mem::offset_of!(Budget, address)..].starts_with(&own_address))
         {
-            assert!((0..MAX_OWNERS).any(|id| map.insert([id.into(), 0], [0; size_of::<Budget>()], 0).is_err()));
+            assert!((0..MAX_OWNERS).any(|id| map.insert(&[id.into(), 0], &[0; size_of::<Budget>()], 0).is_err()));
         }
     }
     call(&busy, (58, 1), 200, UNAVAILABLE);

@@ -209,7 +209,7 @@ async fn trap_02_a_healthy_active_close_is_not_a_failure() {
         let close = trace.close_of(event.socket.cookie);
         assert_eq!((close.reset, close.unread), (None, false), "{}", trace.list());
     }
-    assert!(trace.connect_errors().is_empty());
+    assert_eq!(trace.connect_errors(), []);
 }
 
 #[tokio::test]
@@ -238,7 +238,7 @@ async fn trap_03_an_abandoned_connect_is_not_a_success() {
     });
     trace.wait_for_ends(0, 1).await;
     assert_eq!(trace.connect_errors(), [ConnectError::Abandoned]);
-    assert!(trace.connected().is_empty());
+    assert_eq!(trace.connected(), [] as [&tracer_engine::socket::SocketEvent; 0]);
 }
 
 #[tokio::test]

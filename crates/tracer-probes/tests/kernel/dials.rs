@@ -136,7 +136,7 @@ async fn trap_30_leaves_a_load_balancer_alone_that_does_not_share_its_hook() {
             assert_eq!(list_absent(&mut trace), ["cgroup/connect4", "cgroup/connect6"]);
         }
         drop(balancer);
-        assert!(list_absent(&mut trace).is_empty());
+        assert_eq!(list_absent(&mut trace), [] as [&str; 0]);
     }
 }
 

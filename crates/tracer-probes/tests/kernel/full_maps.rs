@@ -38,7 +38,7 @@ pub(crate) fn fill_lru_map<K: Pod, V: Pod>(
     let size = map.info().expect("a map").max_entries();
     let mut map: HashMap<MapData, K, V> = Map::HashMap(map).try_into().expect("the map's sizes");
     for number in 0..=size {
-        map.insert(to_key(number), value, 0).expect("an eviction");
+        map.insert(&to_key(number), &value, 0).expect("an eviction");
     }
     map
 }
@@ -47,7 +47,7 @@ pub(crate) fn fill_lru_map<K: Pod, V: Pod>(
 fn fill_array(network: [u8; 4], name: &str, shift: u32, bits: u64) {
     let mut map: Array<MapData, u64> = Map::Array(open_own_map(network, name)).try_into().expect("the map's sizes");
     for slot in 0..map.len() {
-        map.set(slot, (u64::from(slot) << shift) | bits, 0).expect("a slot");
+        map.set(slot, &((u64::from(slot) << shift) | bits), 0).expect("a slot");
     }
 }
 
@@ -74,7 +74,7 @@ async fn a_full_scope_refuses_a_range_until_there_is_room() {
     let mut scope = trace.probes.take_scope().expect("the scope");
     let mut trie = to_trie(open_own_map([127, 8, 72, 0], "SCOPE"));
     let to_key = |number: u128| Key::new(128, ((0x2001_0db8_u128 << 96) | number).to_be_bytes());
-    assert_eq!((1..=65_536).find(|number| trie.insert(&to_key(*number), 1, 0).is_err()), Some(65_536));
+    assert_eq!((1..=65_536).find(|number| trie.insert(&to_key(*number), &1, 0).is_err()), Some(65_536));
     let range = "127.8.73.0/24".parse().expect("a range");
     scope.add(range).expect_err("no room");
     assert_only_last_is_reported(&namespace, &mut trace, &[73, 72]).await;
@@ -106,6 +106,6 @@ async fn a_namespace_gets_an_allowance_in_a_full_map_and_after_its_second() {
     for _ in 0..2 {
         assert_only_last_is_reported(&namespace, &mut trace, &[76]).await;
         assert_eq!(map.get(&namespace.id.0, 0).expect("an allowance")[1], 1);
-        map.insert(namespace.id.0, SPENT_AT_BOOT, 0).expect("an entry");
+        map.insert(&namespace.id.0, &SPENT_AT_BOOT, 0).expect("an entry");
     }
 }

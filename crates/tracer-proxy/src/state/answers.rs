@@ -50,7 +50,7 @@ impl AdminRequest {
             // A mask cannot select fields inside the list of virtual hosts.
             Self::Routes => {
                 // The name of a gateway's configuration begins with its scheme (Istio's `gatewayRDSRouteName`).
-                let filter = question.scheme.map(|scheme| format!("&name_regex={scheme}%5B.%5D.*")).unwrap_or_default();
+                let filter = question.scheme.map_or_default(|scheme| format!("&name_regex={scheme}%5B.%5D.*"));
                 dump("route_configs", "route_config.name,route_config.virtual_hosts") + &filter
             }
         }

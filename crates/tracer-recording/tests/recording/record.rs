@@ -124,7 +124,7 @@ fn all_codes_are_as_published() {
         take(&record, "/reason");
     }
     for cause in Cause::ALL {
-        record.verdict.causes = smallvec::smallvec![*cause];
+        record.verdict.causes = [*cause].into();
         take(&record, "/cause");
     }
     for security in Security::ALL {

@@ -1,7 +1,7 @@
 //! A sample record: a rejected flow to Elasticsearch. The destination requires mutual TLS (STRICT), and no Service
 //! declares its port.
 
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +55,7 @@ pub(crate) fn rejected() -> FlowRecord {
         verdict: Verdict {
             class: Class::Rejected,
             reason: Some(Reason::PlaintextToStrict),
-            causes: smallvec![Cause::PortUndeclared, Cause::EndpointTooNew],
+            causes: [Cause::PortUndeclared, Cause::EndpointTooNew].into(),
             security: Security::None,
             kernel: None,
             basis: Basis::Observed,
@@ -97,14 +97,14 @@ pub(crate) fn rejected() -> FlowRecord {
         gateway: None,
         lookup: None,
         reads_dns: false,
-        simulation: Simulation { as_of: Ktime(0), calls: smallvec![], remaining: smallvec![] },
+        simulation: Simulation { as_of: Ktime(0), calls: SmallVec::new(), remaining: SmallVec::new() },
     }
 }
 
 /// Returns a record of `count` later requests of the flow that got a `503 UC`.
 pub(crate) fn failure(count: u64) -> FlowRecord {
     let mut record = rejected();
-    (record.verdict.reason, record.verdict.causes) = (Some(Reason::KeepAliveRace), smallvec![]);
+    (record.verdict.reason, record.verdict.causes) = (Some(Reason::KeepAliveRace), SmallVec::new());
     let failure = Failure {
         count,
         since: Ktime(100_000_000),

@@ -13,7 +13,7 @@ use tracer_istio::verdict::Class;
 pub(super) fn summarize(concluded: &ConcludedAnswer, format: &dyn Fn(Timestamp) -> String) -> String {
     let answer @ WhyAnswer { troubles, earlier, .. } = &concluded.answer;
     let begin = concluded.reach.map(|reach| reach.since).filter(|begin| begin.as_second() > answer.since.as_second());
-    let begin = begin.map(|begin| format!(" since {}", format(begin))).unwrap_or_default();
+    let begin = begin.map_or_default(|begin| format!(" since {}", format(begin)));
     let flows = format!("{}{begin}", count_flows(answer, answer.application_flows, "application flow"));
     let is_unseen = |problem: &&Problem| problem.is_proxy_fault() || problem.is_only_predicted();
     let (unseen, troubles): (Vec<&Problem>, Vec<_>) = troubles.iter().partition(is_unseen);

@@ -171,7 +171,7 @@ fn read_name(text: &str) -> Vec<NameReading> {
     match parts[..] {
         [name] => read_dotted(None, name),
         [first, name] => {
-            let with_kind = NameKind::parse(first).map(|kind| read_dotted(Some(kind), name)).unwrap_or_default();
+            let with_kind = NameKind::parse(first).map_or_default(|kind| read_dotted(Some(kind), name));
             // A namespace has no dots, so `deployment.apps` is only a kind.
             let is_namespace = with_kind.is_empty() || !first.contains('.');
             is_namespace.then(|| reading(None, Some(first), name)).into_iter().chain(with_kind).collect()

@@ -134,7 +134,7 @@ pub(super) fn check_state(status: &Status, TimeRange { since, until }: TimeRange
             let is_chosen = reads_no_payload(hook) || hook.disabled && is_dns_hook(hook);
             add(!is_chosen, GapKind::HookOff, format!("hook {name} is off: {why}"));
         } else if *missed > 0 {
-            let last = last_missed.map(|time| format!(", last at {time:.0}")).unwrap_or_default();
+            let last = last_missed.map_or_default(|time| format!(", last at {time:.0}"));
             let effect = if name == DROP_HOOK { MISSED_DROP } else { "" };
             let says = format!("the kernel skipped hook {name} {missed} times since the daemon started{last}{effect}");
             add(name != DROP_HOOK && last_missed.is_none_or(|time| time >= since), GapKind::HookOff, says);
@@ -164,7 +164,7 @@ fn check_facts(facts: &FactsStatus, since: Timestamp) -> Vec<(bool, Gap)> {
     let mut add = |bears, says: String, remedy: &str| {
         found.push((bears, Gap::new(GapKind::Facts, format!("{kind}: {says}")).with_remedy(remedy)));
     };
-    let heard = heard_seconds.map(|seconds| format!(", last contact {} ago", format_age(seconds))).unwrap_or_default();
+    let heard = heard_seconds.map_or_default(|seconds| format!(", last contact {} ago", format_age(seconds)));
     let see_status = "see `mesh-tracer status`";
     if let Some(why) = why {
         add(true, format!("{}{heard}: {why}", state.as_deref().unwrap_or("failing")), see_status);

@@ -45,7 +45,7 @@ impl RecordEndpoint<'_> {
     /// completed no handshake, so its address may be forged.
     pub fn short_name(&self) -> String {
         let Self { ip, port, namespace, pod, pod_unknown, pod_gone: _, unconfirmed, workload, service } = *self;
-        let port = port.map(|port| format!(":{port}")).unwrap_or_default();
+        let port = port.map_or_default(|port| format!(":{port}"));
         let name = match (namespace, pod, pod_unknown) {
             (Some(namespace), Some(pod), _) => format!("{namespace}/{pod}"),
             (_, None, Some(owner)) if owner == OwnerKind::Service.code() => format!("svc/{}", service.unwrap_or("?")),

@@ -347,7 +347,7 @@ impl SourceState {
             let beginning = spans.map(|spans| spans.since).filter(|beginning| *beginning > question.range.since);
             let failures = self.spans.shared(TimeRange::ALL).map(|spans| spans.since);
             if self.full_spans.is_some() && failures.is_some() && (spans.is_none() || beginning > failures) {
-                let before = beginning.map(|time| format!("before {time:.0}, ")).unwrap_or_default();
+                let before = beginning.map_or_default(|time| format!("before {time:.0}, "));
                 let says = format!("{before}the recording has only failures and rejected flows");
                 found.push((question.needs_all_records, Gap::new(GapKind::Window, says)));
             }

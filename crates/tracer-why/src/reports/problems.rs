@@ -191,7 +191,7 @@ fn find_examples(series: &[Series], reports: &[&Report], is_in_series: impl Fn(&
         };
         // A proxy can close before the client has sent anything. A fix that needs HTTP cannot be checked with such a flow.
         let example = flows.iter().filter(is_example).min_by_key(|(.., has_bytes)| !has_bytes);
-        let id = example.or(flows.first()).map(|(_, id, _)| id.clone()).unwrap_or_default();
+        let id = example.or(flows.first()).map_or_default(|(_, id, _)| id.clone());
         let (from, to, pod, host) = (from.clone(), to.clone(), pod.clone(), host.clone());
         let first = reports.iter().map(|report| report.since).fold(newest.time, Timestamp::min);
         examples.push(Example { from, to, pod, host, count: count(series, &reports), id, first, last: newest.time });

@@ -120,7 +120,7 @@ fn name_kind(kind: ConfigKind) -> &'static str {
 }
 
 fn quote(error: Option<&str>) -> String {
-    error.map(|error| format!(": `{error}`")).unwrap_or_default()
+    error.map_or_default(|error| format!(": `{error}`"))
 }
 
 fn find_own_faults(inquiry: Inquiry<'_>, proxy: &AskedProxy, state: &ProxyState, now: Timestamp) -> Vec<ProxyFault> {

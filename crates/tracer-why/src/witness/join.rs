@@ -134,7 +134,7 @@ fn to_problem(inquiry: Inquiry<'_>, failure: &LoggedFailure) -> Option<Problem> 
     let (first, last) = (in_range.first()?.0, in_range.last()?.0);
     let count = in_range.iter().map(|(_, count)| *count).fold(0, u64::saturating_add);
     let service = failure.service.as_ref().and_then(|(host, _)| inquiry.name_service(host));
-    let servers = service.as_ref().map(|own| inquiry.list_servers(own)).unwrap_or_default();
+    let servers = service.as_ref().map_or_default(|own| inquiry.list_servers(own));
     let to = match (&failure.service, &service) {
         (Some((_, 0)), Some(name)) => format!("svc/{name}"),
         (Some((_, port)), Some(name)) => format!("svc/{name}:{port}"),

@@ -10,7 +10,7 @@ const DENIED: &str = "authorization-denied";
 /// Returns the first cause's tree as `DEPTH FROM>TO COUNT LINK`.
 fn tree(answer: &WhyAnswer) -> Vec<String> {
     let describe = |hop: &tracer_api::PathHop| {
-        let link = hop.link.map(|link| format!(" {link:?}")).unwrap_or_default();
+        let link = hop.link.map_or_default(|link| format!(" {link:?}"));
         format!("{} {}>{} {}{link}", hop.depth, hop.from, hop.to, hop.count).replace("shop/", "").replace(":80", "")
     };
     answer.causes[0].path.iter().map(describe).collect()

@@ -192,6 +192,7 @@ impl RecordOrigin for Store {
 
 struct Store;
 
+#[expect(clippy::unused_async_trait_impl, reason = "the world is in memory")]
 impl WhySource for World {
     type Error = SubjectError;
 

@@ -138,7 +138,7 @@ async fn explains_flows_of_a_destroyed_node(cluster: &Cluster, kubectl: &Kubectl
     cluster.destroy_node(2).unwrap();
     let pod = format!("pod/{}", second.name);
     kubectl.run(&["wait", "--for=delete", "--namespace=demo", &pod, "--timeout=180s"]);
-    assert!(daemon_pids().is_empty());
+    assert_eq!(daemon_pids(), [] as [u32; 0]);
 
     let (subject, url) = (format!("demo/{}", second.name), format!("http://{}", store.store));
     let (_, why, errors) = kubectl.run_plugin(&["why", &subject, "--store", &url, "--output=json"]);

@@ -29,7 +29,7 @@ async fn read_one_namespace(server: &ApiServer) -> TestWatcher {
     let is_decided =
         |w: &TestWatcher| w.index.is_synced(Kind::NetworkPolicy) || w.index.is_withheld(Kind::NetworkPolicy);
     watcher.wait_until("the access to policies", is_decided).await;
-    assert!(policies(&watcher).is_empty());
+    assert_eq!(policies(&watcher), [] as [String; 0]);
     let request = FactRequest::Namespace("needed".into());
     watcher.demands.send(FactDemand::Needed { request, pod: "10.3.0.1".parse().unwrap() }).await.unwrap();
     watcher.wait_until("the namespace", |w| w.index.knows_network_policies(&"needed".into())).await;
@@ -52,7 +52,7 @@ async fn works_without_the_right_and_reads_policies_once_it_is_granted() {
     let server = start_server(ApiServerOptions::default()).await;
     apply_released_roles(&server).await;
     let mut watcher = read_one_namespace(&server).await;
-    assert!(policies(&watcher).is_empty());
+    assert_eq!(policies(&watcher), [] as [String; 0]);
     assert!(matches!(watcher.states["NetworkPolicy"], WatchState::Withheld { .. }));
     assert!(!watcher.states.values().any(|state| matches!(state, WatchState::Forbidden { .. })));
     crate::apply_roles(&server).await;

@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 pub(crate) fn ask_page(socket: &Path, release: &Path, request: &str) -> Statements {
     let mut words = request.split(' ');
     let (method, path) = (words.next().unwrap(), words.next().unwrap());
-    let body = words.next().map(|name| fs::read_to_string(release.join(name)).unwrap()).unwrap_or_default();
+    let body = words.next().map_or_default(|name| fs::read_to_string(release.join(name)).unwrap());
     let mut page = Command::new(tracer_tests::mesh_tracer());
     let mut page = page.args(["page", "--socket"]).arg(socket).env_clear().stdout(Stdio::piped()).spawn().unwrap();
     let mut url = String::new();

@@ -213,7 +213,7 @@ async fn find_failed_creation(cluster: &ClusterInspector, namespace: &str, daemo
     let fields = format!("reason=FailedCreate,involvedObject.uid={}", daemon_set["metadata"]["uid"].as_str()?);
     let events = cluster.list::<Value>(&format!("/api/v1/namespaces/{namespace}/events"), "", &fields).await.ok()?;
     let last = events.iter().max_by_key(|event| event["lastTimestamp"].as_str())?;
-    let time = last["lastTimestamp"].as_str().map(|time| format!(" at {time}")).unwrap_or_default();
+    let time = last["lastTimestamp"].as_str().map_or_default(|time| format!(" at {time}"));
     Some(Unmet.of("daemonset", format!("its last error{time}: {}", message(last["message"].as_str()?))))
 }
 

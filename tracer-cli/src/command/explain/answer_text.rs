@@ -108,7 +108,7 @@ fn write_answer(answer: &ExplainAnswer, other_cases: &[&CandidatePath], out: &mu
 
 fn write_candidate(label: &str, path: &CandidatePath, out: &mut String) -> fmt::Result {
     let CandidatePath { class, reason, cause, security, when, hop: _, gateways: _, reply: _, steps: _ } = path;
-    let cause = cause.as_ref().map(|cause| format!(" ({cause})")).unwrap_or_default();
+    let cause = cause.as_ref().map_or_default(|cause| format!(" ({cause})"));
     writeln!(out, "  {label} {}  {reason}{cause}  {DIM}security {security}{DIM:#}", paint(class, class_style(class)))?;
     when.iter().try_for_each(|condition| writeln!(out, "     if {condition}"))
 }
@@ -142,7 +142,7 @@ fn picture(answer: &ExplainAnswer) -> String {
     };
     let is_service = answer.to.server.pod_unknown.as_deref() == Some("service");
     let separator = if is_service { " behind " } else { "; destination: " };
-    let next_hop = describe_other_address(answer, hop).map(|to| format!("{to}{separator}")).unwrap_or_default();
+    let next_hop = describe_other_address(answer, hop).map_or_default(|to| format!("{to}{separator}"));
     format!("{} {}{arrow_head} {next_hop}{destination}", describe_source(&answer.from), draw_line(&answer.security))
 }
 
@@ -197,14 +197,14 @@ fn describe_destination(CallDestination { server, mtls }: &CallDestination) -> S
     } else {
         format!("{}:{}", server.ip, server.port)
     };
-    let mode = mtls.as_ref().map(|mode| format!(", {mode}")).unwrap_or_default();
+    let mode = mtls.as_ref().map_or_default(|mode| format!(", {mode}"));
     match (&server.namespace, &server.pod, &server.service) {
         (Some(namespace), Some(pod), _) if server.pod_gone => format!("{namespace}/{pod} {address} (gone)"),
         (Some(namespace), Some(pod), _) => {
             format!("{namespace}/{pod} {address} ({}{mode})", describe_mesh(&server.mesh))
         }
         (_, None, Some(service)) if server.pod_unknown.as_deref() == Some("service") => {
-            format!("Service {service} {address}{}", mtls.as_ref().map(|mode| format!(" ({mode})")).unwrap_or_default())
+            format!("Service {service} {address}{}", mtls.as_ref().map_or_default(|mode| format!(" ({mode})")))
         }
         (_, None, Some(service)) if server.pod_unknown.as_deref() == Some("node") => {
             format!("node port {address} of Service {service}{mode}")

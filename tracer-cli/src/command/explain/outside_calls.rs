@@ -59,7 +59,7 @@ impl CallQuestion {
             entries.retain(|entry| entry.is_routed);
         } else if entries.is_empty() {
             let nearest = find_nearest_hosts(index, host);
-            entries = nearest.first().map(|near| find(&near.replacen('*', "any", 1))).unwrap_or_default();
+            entries = nearest.first().map_or_default(|near| find(&near.replacen('*', "any", 1)));
             let hint = if nearest.is_empty() {
                 String::new()
             } else {

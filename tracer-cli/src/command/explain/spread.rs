@@ -54,8 +54,8 @@ impl<'c> VerdictSpread<'c> {
         let worst = self.worst_calls().len();
         let mut text = format!("the pods get different verdicts: this one holds for {worst} of {total} calls");
         for (verdict, calls) in self.groups.iter().skip(1).take(MAX_DESCRIBED) {
-            let reason = verdict.reason.map(|reason| format!(" {}", reason.code())).unwrap_or_default();
-            let cause = verdict.cause().map(|cause| format!(" ({})", cause.code())).unwrap_or_default();
+            let reason = verdict.reason.map_or_default(|reason| format!(" {}", reason.code()));
+            let cause = verdict.cause().map_or_default(|cause| format!(" ({})", cause.code()));
             let (class, security, example) = (verdict.class.code(), verdict.security.code(), describe(index, calls[0]));
             let _ = write!(
                 text,

@@ -107,7 +107,7 @@ fn write_answer(answer: &ImpactAnswer, coverage: &Coverage, columns: usize, out:
 pub(super) fn list_routes(routes: &[RouteImpact]) -> Vec<String> {
     let describe =
         |RouteImpact { effect, url, method, before, after, decided_by, diverted_to, route, .. }: &RouteImpact| {
-            let method = method.as_ref().filter(|own| **own != "GET").map(|own| format!("{own} ")).unwrap_or_default();
+            let method = method.as_ref().filter(|own| **own != "GET").map_or_default(|own| format!("{own} "));
             let change = match &**effect {
                 "breaks" if after.reason.is_none() && decided_by.is_none() => {
                     "no gateway has this address and port any more".to_owned()
@@ -115,7 +115,7 @@ pub(super) fn list_routes(routes: &[RouteImpact]) -> Vec<String> {
                 "breaks" => describe_reason(after.reason.as_ref(), after.cause.as_ref(), [], None),
                 _ => format!("{} -> {}", describe_verdict(before), describe_verdict(after)),
             };
-            let diversion = diverted_to.as_ref().map(|to| format!(", DIVERTED to {to}")).unwrap_or_default();
+            let diversion = diverted_to.as_ref().map_or_default(|to| format!(", DIVERTED to {to}"));
             format!("{effect}: {method}{url}: {change}{diversion} [{}]", decided_by.as_ref().unwrap_or(route))
         };
     let more = routes.len().saturating_sub(MAX_CAUSES);

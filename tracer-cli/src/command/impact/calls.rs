@@ -96,7 +96,7 @@ pub fn impact_on_calls<R: Read>(
     let manifests = &*change.resolve(&index)?;
     let calls: Vec<&TrackedCall> = lines.iter().flatten().flat_map(|question| &question.calls).collect();
     let migration = change.review(&mut index, &calls, &ClusterFlags::default(), NOW)?;
-    let losses = migration.map(|own| own.losses).unwrap_or_default();
+    let losses = migration.map_or_default(|own| own.losses);
     let (mut review, mut changed) = ChangeReview::new(&mut index, manifests, NOW)?;
     if can_change_listeners(manifests) {
         let scope = NameScope { directory: PodDirectory::default(), ..scope };

@@ -39,7 +39,7 @@ impl<'a> Change<'a> {
         let Some(name) = self.ambient.map(tracer_text::object_name) else { return Ok(None) };
         let Some(old) = index.namespace(&name) else {
             let known = KnownNamespaces::new(index, std::iter::empty());
-            let hint = known.find_similar(&name).map(|own| format!(" (did you mean {own}?)")).unwrap_or_default();
+            let hint = known.find_similar(&name).map_or_default(|own| format!(" (did you mean {own}?)"));
             return Err(CommandError::input(anyhow!("cannot move Namespace {name}: it is not among the facts{hint}")));
         };
         let after = Fact::Namespace(label_for_ambient(old));

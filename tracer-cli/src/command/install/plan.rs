@@ -126,7 +126,7 @@ impl InstallPlan {
         let default = if self.platform == Platform::Openshift || system.is_some() { "spc_t" } else { "" };
         self.selinux_type = self.flags.selinux_type.clone().unwrap_or_else(|| default.to_owned());
         if !self.selinux_type.is_empty() {
-            let reason = system.map(|system| format!(", for nodes with {system}")).unwrap_or_default();
+            let reason = system.map_or_default(|system| format!(", for nodes with {system}"));
             self.note("selinux", format!("the container has the type {}{reason}", self.selinux_type));
         }
     }

@@ -75,9 +75,9 @@ fn narrow_lines(record: &Record, columns: usize) -> String {
 /// The result has at most `width` characters. The reason is shortened first.
 fn verdict_details(record: &Record, width: usize) -> String {
     let revised = record.revises.as_ref().map(|revised| revised.reason.as_ref().unwrap_or(&revised.class));
-    let revised = revised.map(|revised| format!(", was {revised}")).unwrap_or_default();
+    let revised = revised.map_or_default(|revised| format!(", was {revised}"));
     let response = record.failure.as_deref().and_then(describe_response);
-    let response = response.map(|response| format!(", {response}")).unwrap_or_default();
+    let response = response.map_or_default(|response| format!(", {response}"));
     let times = match &record.repeated {
         _ if record.is_failure() => format!(", {}", count(record.flow_count(), "request")),
         Some(repeated) => format!(" x{}", repeated.count),
@@ -143,7 +143,7 @@ fn write_wide_block(record: &Record, out: &mut String) -> fmt::Result {
         writeln!(out, "  failed {}", describe_failure(failure, record.flow_count()))?;
     }
     if let Some(gateway) = &record.gateway {
-        let host = gateway.host.as_ref().map(|host| format!(", host {host}")).unwrap_or_default();
+        let host = gateway.host.as_ref().map_or_default(|host| format!(", host {host}"));
         let backends = if gateway.backends.is_empty() { "" } else { ", to " };
         writeln!(out, "  via    gateway {}{host}{backends}{}", gateway.full_name(), gateway.backends.join(", "))?;
         for step in &gateway.path {
@@ -151,7 +151,7 @@ fn write_wide_block(record: &Record, out: &mut String) -> fmt::Result {
         }
     }
     for Leg { kind, client, server, outcome, reset_by } in &record.legs {
-        let reset = reset_by.as_ref().map(|by| format!(" by the {by}")).unwrap_or_default();
+        let reset = reset_by.as_ref().map_or_default(|by| format!(" by the {by}"));
         writeln!(out, "  leg    {kind:<8} {client} -> {server}  {outcome}{reset}")?;
     }
     for Evidence { kind, leg, says } in &record.evidence {
@@ -162,7 +162,7 @@ fn write_wide_block(record: &Record, out: &mut String) -> fmt::Result {
     }
     if record.reason.is_none() {
         for candidate in &record.candidates {
-            let cause = candidate.cause.as_ref().map(|cause| format!(" ({cause})")).unwrap_or_default();
+            let cause = candidate.cause.as_ref().map_or_default(|cause| format!(" ({cause})"));
             writeln!(out, "  maybe  {} {}{cause}", candidate.class, candidate.reason)?;
         }
     }
@@ -210,7 +210,7 @@ fn describe_server(record: &Record) -> String {
     let server = &record.server;
     let owner =
         describe_owner(server.workload_kind.as_deref(), server.workload.as_deref(), server.pod_unknown.as_deref());
-    let service = server.service.as_ref().map(|name| format!(", Service {name}")).unwrap_or_default();
+    let service = server.service.as_ref().map_or_default(|name| format!(", Service {name}"));
     format!("{}, {owner}{service}, mesh {}", SocketAddr::new(server.ip, server.port), server.mesh)
 }
 

@@ -32,7 +32,7 @@ pub(crate) fn describe_change(
     PathChange { object, action, time, manager, .. }: &PathChange,
     began: Option<Timestamp>,
 ) -> String {
-    let by = manager.as_ref().map(|manager| format!(" by {manager}")).unwrap_or_default();
+    let by = manager.as_ref().map_or_default(|manager| format!(" by {manager}"));
     let lead = match began.map(|began| u64::try_from(began.duration_since(*time).as_secs())) {
         None => String::new(),
         Some(Ok(seconds @ 1..)) => format!(", {} before the failures began", format_age(seconds)),

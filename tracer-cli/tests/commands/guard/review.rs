@@ -133,7 +133,7 @@ fn each_rule_has_its_texts() {
     {
         let log = parse_log(&compare(&new, &["-osarif"]));
         let rules = log["tool"]["driver"]["rules"].as_array().unwrap();
-        assert!(!rules.is_empty());
+        assert_ne!(rules.as_slice(), [] as [Value; 0]);
         for rule in rules {
             let lengths =
                 ["shortDescription", "fullDescription", "help"].map(|key| rule[key]["text"].as_str().unwrap().len());

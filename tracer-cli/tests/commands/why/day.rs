@@ -17,7 +17,7 @@ fn replay(name: &str) -> (Value, Vec<Value>) {
         answer(&why.output().unwrap())
     };
     let answers: Vec<_> = question["subjects"].as_array().unwrap().iter().map(ask).collect();
-    assert!(!answers.is_empty());
+    assert_ne!(answers, [] as [Value; 0]);
     (question, answers)
 }
 

@@ -145,7 +145,7 @@ fn describe_revision(index: &Index, revision: &Revision) -> String {
     } else {
         "no known Deployment".to_owned()
     };
-    let shared = istiod.shared_config.as_ref().map(|name| format!(", shared ConfigMap {name}")).unwrap_or_default();
+    let shared = istiod.shared_config.as_ref().map_or_default(|name| format!(", shared ConfigMap {name}"));
     format!(
         "revision {} in namespace {}: {deployment}{shared}, root namespace {}",
         istiod.revision, istiod.key.namespace, revision.mesh.root_namespace

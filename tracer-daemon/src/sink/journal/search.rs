@@ -120,9 +120,8 @@ impl JournalFiles {
     pub fn search(&self, since: Timestamp, texts: &SearchTexts) -> RecordSearch {
         let finder = |text: &str| Finder::new(text).into_owned();
         let groups = texts.0.iter().map(|group| group.iter().map(|text| finder(text)).collect()).collect();
-        let open = |part: &Option<(PathBuf, _)>| {
-            part.as_ref().map(|(path, _)| JournalReader::open(path, since)).unwrap_or_default()
-        };
+        let open =
+            |part: &Option<(PathBuf, _)>| part.as_ref().map_or_default(|(path, _)| JournalReader::open(path, since));
         RecordSearch {
             filter: LineFilter { since: format!("{since:.9}"), groups, loss: finder(LOSS_TEXT) },
             files: [open(&self.failures), open(&self.journal)],

@@ -149,7 +149,7 @@ impl Delivery {
             let (head, body) = response.into_parts();
             // The HTTP status alone shows whether the delivery worked, so ignore errors while reading the body.
             let body = Limited::new(body, LONGEST_ANSWER).collect().await;
-            Ok::<_, String>((head, body.map(Collected::to_bytes).unwrap_or_default()))
+            Ok::<_, String>((head, body.map_or_default(Collected::to_bytes)))
         };
         let exchange = tokio::time::timeout(*timeout, exchange).await;
         let (head, body) =

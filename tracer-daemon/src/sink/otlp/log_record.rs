@@ -82,7 +82,7 @@ pub(super) fn to_log_record(record: &OutputRecord) -> LogRecord {
             log_record(time, severity, "mesh_tracer.flow", record.line(), flow_attributes(&public))
         }
         None => {
-            let attributes = record.shedding().as_ref().map(shed_attributes).unwrap_or_default();
+            let attributes = record.shedding().as_ref().map_or_default(shed_attributes);
             log_record(time, SeverityNumber::Warn, LOSS, record.line(), attributes)
         }
     }

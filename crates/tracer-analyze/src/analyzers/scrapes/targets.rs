@@ -145,7 +145,7 @@ impl ScrapeTarget<'_> {
             "pod_phase" => "Running".into(),
             "pod_container_name" => declared.map_or("", |own| text(&own.container["name"])).into(),
             "pod_container_port_name" => declared.map_or("", |own| own.name).into(),
-            "pod_container_port_number" => declared.map(|own| own.number.to_string()).unwrap_or_default().into(),
+            "pod_container_port_number" => declared.map_or_default(|own| own.number.to_string()).into(),
             "pod_container_port_protocol" => "TCP".into(),
             "service_name" => service.as_ref()?.name.into(),
             "endpoint_port_name" | "endpointslice_port_name" => service.as_ref()?.port_name.into(),

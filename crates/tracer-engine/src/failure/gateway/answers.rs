@@ -202,8 +202,8 @@ fn describe_end(gateway: &GatewayCall, routes: &[&Outcome], finding: &Finding, h
         Some(_) => "the backend's proxy",
         None => "the gateway or its backend",
     };
-    let flag = finding.response_flag.map(|flag| format!(" {flag}")).unwrap_or_default();
-    let reason = finding.reason.map(|reason| format!("{}: ", reason.code())).unwrap_or_default();
+    let flag = finding.response_flag.map_or_default(|flag| format!(" {flag}"));
+    let reason = finding.reason.map_or_default(|reason| format!("{}: ", reason.code()));
     let decision = format!("{reason}{writer} answers {}{flag}", head.status);
     let last_simulated = match at {
         _ if is_before_routing(finding) => Progress::Listener,

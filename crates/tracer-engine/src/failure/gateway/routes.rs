@@ -195,9 +195,9 @@ pub(super) fn find_backends<'o>(
     let mut backends = Vec::new();
     add_distinct(&mut backends, routes.flat_map(|route| &route.backends).filter_map(|host| name_service(index, host)));
     let services: Vec<_> = backends.iter().filter_map(|key| index.service(key)).collect();
-    let endpoints = services.into_iter().flat_map(|service| {
-        service.ports.first().map(|port| index.kube_proxy_endpoints(service, port, at)).unwrap_or_default()
-    });
+    let endpoints = services
+        .into_iter()
+        .flat_map(|service| service.ports.first().map_or_default(|port| index.kube_proxy_endpoints(service, port, at)));
     let workload = |pod: &Arc<Pod>| ObjectKey { namespace: pod.key.namespace.clone(), name: pod.workload.name.clone() };
     add_distinct(&mut backends, endpoints.filter_map(|endpoint| endpoint.pod).map(workload));
     backends

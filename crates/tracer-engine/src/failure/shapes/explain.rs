@@ -99,7 +99,7 @@ pub(in crate::failure) fn describe_shape(shape: Shape, ending: Option<Ending>) -
         Shape::ShortSession => "one answer, and then the server's close".to_owned(),
         Shape::Unanswered => "the server's close instead of a first answer".to_owned(),
         Shape::IdleCut { by, .. } => {
-            let idle = Time(ending.map(|ending| ending.idle).unwrap_or_default());
+            let idle = Time(ending.map_or_default(|ending| ending.idle));
             format!("a stream that {} closed {idle} after the last payload", name(by))
         }
     }

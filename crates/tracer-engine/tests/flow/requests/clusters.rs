@@ -175,7 +175,7 @@ fn a_timeout_names_the_nodes_only_if_they_differ() {
             }
         }
         let flow = scene.time_out(VIP, "10.244.1.20:8080");
-        let (text, node) = flow.failure.map(|own| (own.details, own.server_node)).unwrap_or_default();
+        let (text, node) = flow.failure.map_or_default(|own| (own.details, own.server_node));
         assert_eq!(node.as_deref(), is_apart.then_some("node-2"));
         assert_eq!((text.contains("from node"), text.contains("to node node-2")), (is_apart, is_apart), "{text}");
     }

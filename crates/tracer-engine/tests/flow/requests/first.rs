@@ -90,7 +90,7 @@ fn a_reset_first_request_counts_although_its_flow_is_undetermined() {
     assert_eq!((failure.verdict.class, count(&failure)), (Class::Rejected, 1));
     let mut rejections = candidates(flow);
     rejections.retain(|reason| reason.class() == Class::Rejected);
-    assert!(!rejections.is_empty());
+    assert_ne!(rejections, []);
     assert_eq!(candidates(&failure), rejections);
 }
 

@@ -179,7 +179,7 @@ impl<'a> DeniedCall<'a> {
             1 => format!("Send a token that meets this condition, from {}", issuers.remove(0)),
             _ => format!("Send a token that meets this condition, from one of {}", name_some(&issuers)),
         };
-        let identity = way.map(|way| format!(" The rule also needs the client's identity. {way}.")).unwrap_or_default();
+        let identity = way.map_or_default(|way| format!(" The rule also needs the client's identity. {way}."));
         Some((
             explanation,
             format!("{send}.{identity} Keep the policy as it is, or the client will need no such token."),

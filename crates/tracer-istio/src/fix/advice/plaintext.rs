@@ -176,9 +176,8 @@ pub(super) fn describe_obstacle(context: &FixContext<'_>, port: &PodPort<'_>, ob
             const MAX_PORTS: usize = 8;
             let declared =
                 pod.template.container_ports.as_deref().filter(|ports| (1..=MAX_PORTS).contains(&ports.len()));
-            let others = declared
-                .map(|ports| format!(" (it declares {})", describe_ports(ports.iter().copied())))
-                .unwrap_or_default();
+            let others =
+                declared.map_or_default(|ports| format!(" (it declares {})", describe_ports(ports.iter().copied())));
             format!(
                 "Check the port in the client: {server} does not declare port {number}{others}, so no patch opens it. If the \
                  application does listen there, add the port to its container or to its Service, and ask again."

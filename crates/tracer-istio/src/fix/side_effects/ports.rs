@@ -185,5 +185,5 @@ pub(in crate::fix) fn name_plaintext_losses(context: &FixContext<'_>) -> Vec<Str
     let find = |port: PodPort<'_>| {
         name_rules(Guard::of_pod(index, port.pod, as_of).find_rules_that_need_identity(port.number))
     };
-    port.map(find).unwrap_or_default()
+    port.map_or_default(find)
 }

@@ -276,7 +276,7 @@ impl ProbeResult {
             R::NetworkPolicyDenied => Some(DenialKind::NetworkPolicy),
             _ if outcome.causes.contains(&Cause::ServiceNotVisible) => Some(DenialKind::Visibility),
             R::Blackhole | R::NoVirtualHost => Some(DenialKind::RegistryOnly),
-            R::AnsweredByRoute => Some(DenialKind::Route).filter(|_| outcome.path.proxy_answers >= Some(400)),
+            R::AnsweredByRoute => (outcome.path.proxy_answers >= Some(400)).then_some(DenialKind::Route),
             R::PlaintextToStrict | R::TlsWithoutMeshCertificate => Some(DenialKind::Plaintext),
             _ => None,
         });

@@ -81,7 +81,7 @@ impl<'i> NamingPolicies<'i> {
                             == (&policy.key, &policy.action, &policy.targets, false)
                             && is_wider
                     });
-                    let denied = [was, former.map(|own| list_accesses(own, domain, old)).unwrap_or_default()].concat();
+                    let denied = [was, former.map_or_default(|own| list_accesses(own, domain, old))].concat();
                     is.iter().any(|access| !is_covered(access, &denied))
                 }
                 _ => false,
@@ -101,7 +101,7 @@ impl<'i> NamingPolicies<'i> {
     pub(super) fn compare_labels(&self, scopes: ScopePair<'i>, direction: PolicyDirection) -> Option<Narrowing> {
         let home = &scopes[0].proxy.key.namespace;
         let [old, new] = scopes.map(|ProxyScope { index, proxy, .. }| {
-            let of_namespace = index.namespace(home).map(|namespace| namespace.labels.clone()).unwrap_or_default();
+            let of_namespace = index.namespace(home).map_or_default(|namespace| namespace.labels.clone());
             let of_account = [(Name::default(), proxy.template.service_account.clone())].into_iter().collect();
             [proxy.labels.clone(), of_namespace, of_account]
         });

@@ -130,16 +130,15 @@ fn find_least_loss<'i>(former: impl Iterator<Item = Option<CallEnd<'i>>>, new: C
 
 fn compare_ends<'i>(old: Option<CallEnd<'i>>, mut new: CallEnd<'i>) -> Option<AccessLoss> {
     let (index, pod) = (old.unwrap_or(new).scope.index, new.scope.proxy);
-    let own = [old, Some(new)]
-        .map(|end| end.filter(|_| !new.bypasses_proxy()).map(CallEnd::find_policies).unwrap_or_default());
+    let own = [old, Some(new)].map(|end| end.filter(|_| !new.bypasses_proxy()).map_or_default(CallEnd::find_policies));
     // Without a former check of tokens, other manifests may have one.
     let [checked, checks] = own.each_ref().map(|(_, tokens)| tokens.iter().any(|policy| !policy.rules.is_empty()));
     new.lacks_tokens = checked && !checks && !new.scope.index.has_extensions();
     let narrowed: [Vec<_>; 2] = [(old.unwrap_or(new), &own[0]), (new, &own[1])]
         .map(|(end, (policies, _))| policies.iter().map(|policy| end.narrow_policy(policy)).collect());
     let of_proxy = compare_proxy(index, &[0, 1].map(|side| (narrowed[side].iter().collect(), own[side].1.clone())));
-    let in_front = [old, Some(new)]
-        .map(|end| end.map(|end| find_waypoint_policies(end.scope, Some(end.hosts))).unwrap_or_default());
+    let in_front =
+        [old, Some(new)].map(|end| end.map_or_default(|end| find_waypoint_policies(end.scope, Some(end.hosts))));
     let of_waypoint = compare_proxy(index, &in_front).map(|(_, policies)| (false, policies));
     let found = [of_proxy, of_waypoint, compare_connections(old, new)].into_iter().flatten();
     let (is_total, policies) = found.min_by_key(|(is_total, _)| !is_total)?;

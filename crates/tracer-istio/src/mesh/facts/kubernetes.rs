@@ -22,8 +22,8 @@ pub struct Namespace {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Node {
     pub name: Name,
-    pub addresses: SmallVec<[IpAddr; 2]>,
-    pub pod_cidrs: SmallVec<[IpNet; 2]>,
+    pub addresses: SmallVec<IpAddr, 2>,
+    pub pod_cidrs: SmallVec<IpNet, 2>,
     /// The minor number of the kubelet's version, such as 34.
     pub kubelet_minor: Option<u16>,
     /// `REGION/ZONE/SUBZONE` from the labels, each of which can be empty. `None` for a node that is only assumed.
@@ -292,7 +292,7 @@ pub struct CaptureRules {
     /// `-z`, by default 15006.
     pub inbound_port: u16,
     /// `-u`: the user IDs of the proxy. Connections of processes with these IDs are never captured.
-    pub proxy_uids: SmallVec<[u32; 1]>,
+    pub proxy_uids: SmallVec<u32, 1>,
     /// `-i`
     pub include_outbound_ranges: Selection<IpNet>,
     /// `-x`
@@ -359,7 +359,7 @@ pub struct Service {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ServiceKind {
-    ClusterIp(SmallVec<[IpAddr; 2]>),
+    ClusterIp(SmallVec<IpAddr, 2>),
     Headless,
     ExternalName(Name),
 }

@@ -59,7 +59,7 @@ pub fn find_orphans(index: &Index, as_of: Ktime) -> Vec<Orphan> {
     let of_api = index.gateways().map(|own| {
         let fault =
             if is_of_istio(index, own) { OrphanFault::NoPod } else { OrphanFault::OtherClass(own.class.clone()) };
-        ((Kind::Gateway, own.key.clone()), Some(fault).filter(|_| !is_waypoint(index, own)))
+        ((Kind::Gateway, own.key.clone()), (!is_waypoint(index, own)).then_some(fault))
     });
     // Each Gateway, with its fault if it has no pod.
     let mut known: BTreeMap<_, _> = of_istio.chain(of_api).collect();

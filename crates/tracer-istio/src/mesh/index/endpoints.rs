@@ -388,7 +388,7 @@ pub(super) struct EndpointSlices {
 }
 
 /// EndpointSlices, sorted by key.
-pub(super) type FoundSlices<'a> = SmallVec<[&'a Arc<EndpointSlice>; 2]>;
+pub(super) type FoundSlices<'a> = SmallVec<&'a Arc<EndpointSlice>, 2>;
 
 /// A reference to one endpoint of a slice.
 #[derive(Debug)]

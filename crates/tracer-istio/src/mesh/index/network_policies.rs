@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The policies that may apply to one pod for one direction, in the order in which they decide.
-pub(crate) type SelectingPolicies<'a> = SmallVec<[&'a NetworkPolicy; 4]>;
+pub(crate) type SelectingPolicies<'a> = SmallVec<&'a NetworkPolicy, 4>;
 
 /// The largest number of policies in a namespace for which a scan is faster than a look-up of each label.
 const MAX_SCANNED: usize = 16;
@@ -118,7 +118,7 @@ impl NetworkPolicies {
 
 impl NamespacePolicies {
     /// Returns the objects that may select a pod with these labels.
-    fn find_candidates(&self, labels: &mut dyn Iterator<Item = &(Name, Name)>) -> SmallVec<[&(Name, Kind); 8]> {
+    fn find_candidates(&self, labels: &mut dyn Iterator<Item = &(Name, Name)>) -> SmallVec<&(Name, Kind), 8> {
         let mut names = SmallVec::new();
         let mut add = |(key, value): &(Name, Name)| {
             let following = self.by_label.range((key.clone(), value.clone(), (Name::default(), Kind::ALL[0]))..);

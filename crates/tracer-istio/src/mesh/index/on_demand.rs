@@ -151,7 +151,7 @@ impl Index {
 
     /// Returns the unknown facts that look-ups have needed since the last call.
     pub fn take_requests(&self) -> BTreeSet<FactRequest> {
-        self.known_part.as_ref().map(|known| known.requests.take()).unwrap_or_default()
+        self.known_part.as_ref().map_or_default(|known| known.requests.take())
     }
 
     /// Returns the number of look-ups so far that needed unknown facts. If a simulation increases this number, its
@@ -291,13 +291,13 @@ impl Index {
     /// Returns the addresses and nodes of a few pods, and whether all of them are in their node's pod CIDR. Some network
     /// plugins, such as Calico, ignore the pod CIDRs. A dual-stack pod contributes its address of the same family as
     /// `like`, because the nodes may have pod CIDRs for only one family.
-    fn sample_pods(&self, like: IpAddr) -> (SmallVec<[(IpAddr, &Name); SAMPLED_PODS]>, bool) {
+    fn sample_pods(&self, like: IpAddr) -> (SmallVec<(IpAddr, &Name), SAMPLED_PODS>, bool) {
         // The index no longer has the pod CIDR of a deleted node, so that node's pods would wrongly suggest that the
         // plugin ignores the pod CIDRs.
         let known_pods = self.pods.values().flat_map(ObjectMap::iter).take(MAX_EXAMINED_PODS);
         let known_pods = known_pods.filter(|pod| !pod.host_network && !pod.gone && self.nodes.contains_key(&pod.node));
         let address = |pod: &Pod| pod.ips.iter().find(|ip| ip.is_ipv4() == like.is_ipv4()).or(pod.ips.first()).copied();
-        let sample: SmallVec<[(IpAddr, &Name); SAMPLED_PODS]> =
+        let sample: SmallVec<(IpAddr, &Name), SAMPLED_PODS> =
             known_pods.filter_map(|pod| Some((address(pod)?, &pod.node))).take(SAMPLED_PODS).collect();
         let follows_cidrs = sample.iter().all(|(ip, node)| self.addresses.node_of_pod_cidr(*ip) == Some(*node));
         (sample, follows_cidrs)

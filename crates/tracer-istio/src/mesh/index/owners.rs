@@ -10,7 +10,7 @@ use crate::mesh::registry::{RegistryService, ServiceRegistry};
 use crate::net::{Ktime, Name};
 use ipnet::IpNet;
 use rustc_hash::FxHashMap as HashMap;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -128,7 +128,7 @@ pub(super) struct AddressTable {
     /// addresses at or before this time.
     changed_at: Ktime,
     /// hostNetwork pods by their node's addresses.
-    host_network: IpMap<SmallVec<[Arc<Pod>; 1]>>,
+    host_network: IpMap<SmallVec<Arc<Pod>, 1>>,
     /// hostNetwork pods by uid. They can connect from any address of their node, even from one that no Kubernetes
     /// object lists, such as the address of a bridge.
     host_network_by_uid: HashMap<PodUid, Arc<Pod>>,
@@ -284,7 +284,7 @@ impl AddressTable {
 
     /// Returns whether the address was assigned so shortly before `at` that a proxy may not know the pod yet.
     pub(super) fn is_recently_assigned(&self, ip: IpAddr, at: Ktime) -> bool {
-        let latest_assignment = self.histories.get(ip).map(|history| history.latest_assignment(at)).unwrap_or_default();
+        let latest_assignment = self.histories.get(ip).map_or_default(|history| history.latest_assignment(at));
         latest_assignment > Ktime(0) && at.since(latest_assignment) < MAX_PUSH_DELAY
     }
 
@@ -328,7 +328,7 @@ pub(super) enum AddressHistory {
     Several(Box<Assignments>),
 }
 
-pub(super) type Assignments = SmallVec<[Assignment; 2]>;
+pub(super) type Assignments = SmallVec<Assignment, 2>;
 
 /// The time in which a pod had an address.
 #[derive(Debug)]
@@ -515,7 +515,7 @@ impl AddressHistory {
     fn update(&mut self, edit: impl FnOnce(&mut Assignments)) {
         let mut assignments: Assignments = match std::mem::take(self) {
             Self::Single { pod, from } => {
-                smallvec![Assignment { pod, from, until: None, can_resume: false, missed_at: Ktime(0) }]
+                [Assignment { pod, from, until: None, can_resume: false, missed_at: Ktime(0) }].into()
             }
             Self::Several(assignments) => *assignments,
         };

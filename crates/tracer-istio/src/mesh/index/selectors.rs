@@ -12,7 +12,7 @@ use std::sync::Arc;
 const MAX_SCANNED: usize = 16;
 
 /// The objects that may select a pod, in their order. The caller still compares their selectors.
-pub(crate) type Candidates<'i, T> = SmallVec<[&'i T; MAX_SCANNED]>;
+pub(crate) type Candidates<'i, T> = SmallVec<&'i T, MAX_SCANNED>;
 
 /// The positions of objects by the rarest label of their selector. `None` stands for no selector.
 type SelectorTable = HashMap<Option<(Name, Name)>, Vec<usize>>;

@@ -39,7 +39,7 @@ impl ClientKind {
 
 /// The first two pods of one kind, in the order of their names. Normally, the first pod is the typical client. If the
 /// first pod is the destination of the call, the second pod is used instead.
-type FirstPods = SmallVec<[ObjectKey; 2]>;
+type FirstPods = SmallVec<ObjectKey, 2>;
 
 /// The cached pods by namespace. Each array has one element for each [`ClientKind`]. The key `None` stands for all
 /// namespaces together.

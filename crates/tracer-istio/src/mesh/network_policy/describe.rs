@@ -175,7 +175,7 @@ impl PlacedRule<'_> {
 }
 
 fn describe_list(policy: &NetworkPolicy, direction: PolicyDirection) -> String {
-    policy.terms.spec.map(|position| format!("specs[{position}].")).unwrap_or_default() + direction.field()
+    policy.terms.spec.map_or_default(|position| format!("specs[{position}].")) + direction.field()
 }
 
 fn describe_ports(rule: &NetworkRule) -> String {

@@ -6,7 +6,7 @@ use crate::mesh::index::{EndpointName, ServiceEndpoint, TlsModeLabel};
 use crate::mesh::peer_authentication::{EffectiveMtlsMode, mode_name, namespace_mtls_mode, port_mtls_mode};
 use crate::mesh::proxy_scope::ProxyScope;
 use crate::mesh::registry::ServiceResolution;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::fmt;
 
 /// The encryption that the client's proxy adds to its connection to an endpoint (the *hop*).
@@ -35,7 +35,7 @@ pub(crate) struct ClientTlsChoice<'a> {
 
 /// The possible choices. Usually, there is only one. There are several if the choice depends on a setting that is
 /// unknown.
-pub(crate) type ClientTlsChoices<'a> = SmallVec<[ClientTlsChoice<'a>; 2]>;
+pub(crate) type ClientTlsChoices<'a> = SmallVec<ClientTlsChoice<'a>, 2>;
 
 /// The reason for a choice.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -86,11 +86,11 @@ pub(crate) fn choose_for_original_dst<'a>(
         let plain = |reason| ClientTlsChoice::new(HopEncryption::AsSent, reason, Some(mode), None);
         let mutual = ClientTlsChoice::new(HopEncryption::MeshTls, TlsReason::AutoMtls, Some(mode), None);
         match unlabelled {
-            UnlabelledEndpoint::NoEndpoints => smallvec![plain(TlsReason::NoEndpoints)],
-            UnlabelledEndpoint::Named(name) => smallvec![plain(TlsReason::Mixed(name))],
-            _ if mode.mode == MtlsMode::Disable => smallvec![plain(TlsReason::NamespaceDisable)],
-            UnlabelledEndpoint::Unsure(name) => smallvec![mutual, plain(TlsReason::Mixed(name))],
-            UnlabelledEndpoint::None => smallvec![mutual],
+            UnlabelledEndpoint::NoEndpoints => [plain(TlsReason::NoEndpoints)].into(),
+            UnlabelledEndpoint::Named(name) => [plain(TlsReason::Mixed(name))].into(),
+            _ if mode.mode == MtlsMode::Disable => [plain(TlsReason::NamespaceDisable)].into(),
+            UnlabelledEndpoint::Unsure(name) => [mutual, plain(TlsReason::Mixed(name))].into(),
+            UnlabelledEndpoint::None => [mutual].into(),
         }
     };
     let namespace_mode = namespace_mtls_mode(scope.index, scope.mesh, &cluster.service.key.namespace);
@@ -113,7 +113,7 @@ pub(crate) fn choose_for_endpoint<'a>(
     let unlabelled = if is_headless { cluster.find_unlabelled_endpoint(scope) } else { UnlabelledEndpoint::None };
     let mixed = |name, mode| ClientTlsChoice::new(HopEncryption::AsSent, TlsReason::Mixed(name), Some(mode), None);
     if let UnlabelledEndpoint::Named(name) = unlabelled {
-        return smallvec![mixed(name, namespace_mode)];
+        return [mixed(name, namespace_mode)].into();
     }
     let endpoint_mode = endpoint.labels.map(|labels| {
         let namespace = endpoint.pod.map_or(&cluster.service.key.namespace, |pod| &pod.key.namespace);
@@ -147,26 +147,26 @@ fn choose_by_modes<'a>(
     let plain = |reason| choice(HopEncryption::AsSent, reason);
     let mutual = choice(HopEncryption::MeshTls, TlsReason::AutoMtls);
     if namespace_mode.mode == MtlsMode::Disable {
-        return smallvec![plain(TlsReason::NamespaceDisable)];
+        return [plain(TlsReason::NamespaceDisable)].into();
     }
     // Suppose a DestinationRule sets a TLS mode for the whole host, and has `portLevelSettings` without `tls` for this
     // port. The port's settings replace the host's, so the Envoy cluster has no TLS mode. But istiod still uses the
     // host's TLS mode to decide whether an endpoint gets mTLS (`trafficPolicyTLSModeForPort`).
     let rule_mode = cluster.policy.and_then(|policy| policy.endpoint_mode).zip(cluster.rule.as_ref());
     if let Some((_, rule)) = rule_mode.filter(|(mode, _)| *mode != ClientTlsMode::IstioMutual) {
-        return smallvec![plain(TlsReason::DestinationRule(rule.key()))];
+        return [plain(TlsReason::DestinationRule(rule.key()))].into();
     }
     // Every proxy of the mesh connects to ambient pods over HBONE (`endpoint_builder.go supportTunnel`).
     if endpoint.pod.is_some_and(|pod| matches!(*pod.enrolment, Enrolment::Ambient(_)) && !pod.host_network) {
-        return smallvec![choice(HopEncryption::Hbone, TlsReason::Ambient(endpoint.name))];
+        return [choice(HopEncryption::Hbone, TlsReason::Ambient(endpoint.name))].into();
     }
     match (endpoint.tls_mode_label, endpoint_mode) {
-        (TlsModeLabel::No, _) => smallvec![plain(TlsReason::EndpointWithoutLabel(endpoint.name))],
+        (TlsModeLabel::No, _) => [plain(TlsReason::EndpointWithoutLabel(endpoint.name))].into(),
         (_, Some(mode)) if mode.mode == MtlsMode::Disable && rule_mode.is_none() => {
-            smallvec![plain(TlsReason::EndpointDisable(mode))]
+            [plain(TlsReason::EndpointDisable(mode))].into()
         }
-        (TlsModeLabel::Unsure, _) => smallvec![mutual, plain(TlsReason::EndpointWithoutLabel(endpoint.name))],
-        (TlsModeLabel::Yes, _) => smallvec![mutual],
+        (TlsModeLabel::Unsure, _) => [mutual, plain(TlsReason::EndpointWithoutLabel(endpoint.name))].into(),
+        (TlsModeLabel::Yes, _) => [mutual].into(),
     }
 }
 
@@ -184,15 +184,15 @@ fn choose_without_endpoints<'a>(scope: &ProxyScope<'a>, cluster: &OutboundCluste
             && matches!(*scope.proxy.enrolment, Enrolment::Sidecar(_))
             && rule.rules().all(|rule| rule.workload_selector.is_none());
         if is_ignored {
-            return Some(smallvec![choose(HopEncryption::AsSent, TlsReason::CredentialIgnored(rule.key()))]);
+            return Some([choose(HopEncryption::AsSent, TlsReason::CredentialIgnored(rule.key()))].into());
         }
         return Some(choose_by_tls_mode(tls.mode, TlsReason::DestinationRule(rule.key())));
     }
     if cluster.service.mesh_external {
-        return Some(smallvec![choose(HopEncryption::AsSent, TlsReason::External)]);
+        return Some([choose(HopEncryption::AsSent, TlsReason::External)].into());
     }
     if !scope.mesh.auto_mtls {
-        return Some(smallvec![choose(HopEncryption::AsSent, TlsReason::AutoMtlsOff)]);
+        return Some([choose(HopEncryption::AsSent, TlsReason::AutoMtlsOff)].into());
     }
     None
 }

@@ -26,7 +26,7 @@ use std::sync::Arc;
 #[derive(Clone, Debug)]
 pub(crate) struct OutboundListener<'a> {
     pub(crate) bind: ListenerBind,
-    pub(crate) tcp_chains: SmallVec<[TcpChain<'a>; 1]>,
+    pub(crate) tcp_chains: SmallVec<TcpChain<'a>, 1>,
     pub(crate) http_chain: Option<HttpChain<'a>>,
     /// The first Service that needs the listener.
     first_service: &'a Arc<RegistryService>,
@@ -423,9 +423,9 @@ impl<'a> OutboundListener<'a> {
 #[derive(Clone, Debug)]
 pub(crate) struct TcpChain<'a> {
     /// The destination addresses that select the chain. Empty: any address.
-    pub(crate) cidrs: SmallVec<[IpNet; 1]>,
+    pub(crate) cidrs: SmallVec<IpNet, 1>,
     /// The SNIs that select the chain. Empty: any SNI, or no SNI.
-    pub(crate) server_names: SmallVec<[Name; 1]>,
+    pub(crate) server_names: SmallVec<Name, 1>,
     pub(crate) service: &'a Arc<RegistryService>,
     pub(crate) port: &'a RegistryPort,
     /// The route of a VirtualService, TCPRoute or TLSRoute. `None`: the chain leads to the Service itself.
@@ -462,10 +462,10 @@ fn build_tcp_chains<'a>(
     egress: EgressScope<'a>,
     bind: ListenerBind,
     candidate: &ListenerCandidate<'a>,
-) -> SmallVec<[TcpChain<'a>; 1]> {
+) -> SmallVec<TcpChain<'a>, 1> {
     let ListenerCandidate { service, port, protocol, cidr, .. } = *candidate;
     let chain = |route, cidrs, server_names| TcpChain { cidrs, server_names, service, port, route };
-    let service_cidr = || cidr.into_iter().collect::<SmallVec<[IpNet; 1]>>();
+    let service_cidr = || cidr.into_iter().collect::<SmallVec<IpNet, 1>>();
     let subnets = |matched: &L4Match| {
         if matched.destination_subnets.is_empty() {
             service_cidr()
@@ -504,7 +504,7 @@ fn build_tcp_chains<'a>(
             chains.push(chain(target, service_cidr(), SmallVec::new()));
             return chains;
         }
-        let cidrs: SmallVec<[IpNet; 1]> =
+        let cidrs: SmallVec<IpNet, 1> =
             matches.iter().flat_map(|matched| matched.destination_subnets.iter().copied()).collect();
         if !cidrs.is_empty() {
             chains.push(chain(target, cidrs, SmallVec::new()));

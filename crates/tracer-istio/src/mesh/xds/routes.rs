@@ -157,7 +157,7 @@ impl<'a> RouteConfiguration<'_, 'a> {
     fn find_alias_targets(&self, hostname: &str) -> &'a [Arc<RegistryService>] {
         let index = self.scope.index;
         let next = |host: &str| index.services_named(host).iter().find_map(|service| service.alias_of.as_ref());
-        let mut seen: SmallVec<[&'a Name; 2]> = next(hostname).into_iter().collect();
+        let mut seen: SmallVec<&'a Name, 2> = next(hostname).into_iter().collect();
         while let Some(target) = seen.last().and_then(|host| next(host)) {
             if seen.contains(&target) {
                 return &[];

@@ -59,7 +59,7 @@ impl<'a> GatewayProxy<'_, 'a> {
             );
         }
         // All plaintext servers of a port share one chain, so the Host shows which of them is meant.
-        let host = path.source.sends.host().map(normalize_host).unwrap_or_default();
+        let host = path.source.sends.host().map_or_default(normalize_host);
         let servers = if let ChainFilter::Http(servers) = &chain.filter { &servers[..] } else { &[] };
         let named = servers.iter().copied().find(|server| server.has_host(&host)).unwrap_or(server);
         path.source.trace.add_step(Component::Gateway, || self.describe(false, what), || named.field("", ""));
@@ -157,7 +157,7 @@ impl<'a> GatewayProxy<'_, 'a> {
         }
         let (port, head) = (servers[0].port(), onward.call.request.as_deref());
         let request = HttpRequest { port, authority: path.source.sends.host(), head, is_https };
-        let mut possible = found.map(|found| found.find_routes(scope, &request)).unwrap_or_default();
+        let mut possible = found.map_or_default(|found| found.find_routes(scope, &request));
         if possible.is_empty() {
             let diagnosis = diagnosis::explain_missing_host(scope, &self.listener, servers, (self.address.port, host));
             let what = format!("no virtual host for {host}, the gateway answers 404");

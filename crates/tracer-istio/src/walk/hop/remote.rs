@@ -220,7 +220,7 @@ fn list_needs(
         mesh.trust_domain,
         client.key.namespace,
         client.template.service_account,
-        index.network().map(|network| format!(" from the network {network}")).unwrap_or_default(),
+        index.network().map_or_default(|network| format!(" from the network {network}")),
     ))];
     needs.extend(describe_pods(service, port).map(|pods| to_gap(&format!("if {name} is the same there, {pods}"))));
     let may_select = |selector: Option<&Labels>| {

@@ -121,7 +121,7 @@ impl Resolver {
 
     fn events(&mut self) -> Vec<String> {
         let describe = |LookupEvent { lookup, count, stopped_at, .. }| {
-            let end = stopped_at.map(|name| format!(" at {name}")).unwrap_or_default();
+            let end = stopped_at.map_or_default(|name| format!(" at {name}"));
             format!("{count} {} {}{end}", lookup.result.code(), if lookup.other_names { "*" } else { &lookup.name })
         };
         self.tracker.conclude(self.now(), &self.table).into_iter().map(describe).collect()
@@ -190,7 +190,7 @@ fn a_name_that_is_tried_before_the_search_path_never_becomes_harmless() {
 fn follows_a_search_path_without_the_kubelets_domains() {
     let mut resolver = Resolver::default();
     assert_eq!(resolver.ask("db.a.example", NoSuchName).ask("db.b.example", Resolved).end(), NONE);
-    assert!(resolver.table.harmless.is_empty());
+    assert_eq!(resolver.table.harmless, [] as [u64; 0]);
     resolver.ask("bd.a.example", NoSuchName).ask("bd.b.example", NoSuchName).ask("bd", NoSuchName);
     assert_eq!(resolver.end(), ["1 nxdomain bd"]);
 }
@@ -203,7 +203,7 @@ fn the_success_of_a_similar_name_hides_no_failure() {
     resolver.ask("api.a.example", NoSuchName).ask("api.b.example", Resolved);
     assert_eq!(resolver.end(), ["1 nxdomain api.a.example"]);
     assert_eq!(resolver.fail("web").ask("web.blog.svc.cluster.local", Resolved).end(), ["1 nxdomain web"]);
-    assert!(resolver.table.harmless.is_empty());
+    assert_eq!(resolver.table.harmless, [] as [u64; 0]);
 }
 
 #[test]

@@ -315,10 +315,9 @@ async fn check_waiting_stream(milliseconds: u64) {
     trace.wait_for_ends(2, 0).await;
     assert_eq!(errors(&trace).iter().map(|answer| answer.waited.is_some()).collect::<Vec<_>>(), [true; 2]);
     assert_eq!(dialogue(&trace.close_of(trace.only_connection().0.socket.cookie)).open_requests, 1);
-    assert!(
-        trace
-            .filter(|change| matches!(change, SocketChange::Waited(wait) if wait.stage == WaitStage::GivenUp))
-            .is_empty()
+    assert_eq!(
+        trace.filter(|change| matches!(change, SocketChange::Waited(wait) if wait.stage == WaitStage::GivenUp)),
+        [] as [&tracer_engine::socket::SocketEvent; 0]
     );
 }
 

@@ -57,7 +57,7 @@ fn assert_draws(tab: &mut Tab, answer: &Value, name: &str) {
         let own = causes.iter().find(|cause| list(&cause["problems"]).contains(&number));
         let cause =
             own.or_else(|| causes.iter().find(|cause| list(&cause["path"]).iter().any(|hop| hop["problem"] == number)));
-        let [path, changes] = ["path", "changes"].map(|key| cause.map(|cause| list(&cause[key])).unwrap_or_default());
+        let [path, changes] = ["path", "changes"].map(|key| cause.map_or_default(|cause| list(&cause[key])));
         let describe_hop = |hop: &Value| {
             json!([hop["depth"], text(&hop["count"]), hop["from"], hop["to"], hop["verdict"], hop["remark"]])
         };
