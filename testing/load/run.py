@@ -4,7 +4,7 @@
 Each check prints one line, `name key=value ... ok|SHORT`, or `name ERROR reason` if it could not run as planned.
 The exit status is 0 if all are ok, 1 with a SHORT, and 2 with an ERROR.
 Each setting is also read from the environment: --burst-size is LOAD_BURST_SIZE. LOAD_DAEMON_FLAGS has further flags for the daemon.
-Needs root, cc, ip, iptables, nsenter, setpriv and openssl. Envoy is $ENVOY, or else the one of `cargo xtask setup`.
+Needs root, Python 3.15, cc, ip, iptables, nsenter, setpriv and openssl. Envoy is $ENVOY, or else the one of `cargo xtask setup`.
 The harness's run-daemon is $RUN_DAEMON, or else the one of `cargo build --workspace`.
 After a SIGKILL, the processes end, but empty namespaces and cgroups named load-PID* remain.
 """

@@ -14,6 +14,7 @@ use anyhow::{Context, Result, bail};
 use serde_json::json;
 
 use crate::architecture::Architecture;
+use crate::libraries::list_needed_files;
 use crate::oci::{ImageConfig, LayerFormat, pack_image};
 use crate::setup::{self, Part};
 use crate::shell;
@@ -57,7 +58,7 @@ pub(crate) fn build_test_image(workspace: &Workspace) -> Result<PathBuf> {
     create_empty_folder(&folder)?;
     shell::run(Command::new("strip").arg("-o").arg(folder.join("mesh-tracer")).arg(&program))?;
     let ldd = shell::read_output(Command::new("ldd").arg(&program))?;
-    let libraries = ldd.split_whitespace().filter(|word| word.starts_with('/'));
+    let libraries = list_needed_files(&ldd);
     shell::run(Command::new("cp").args(["--dereference", "--parents"]).args(libraries).arg(&folder))?;
     link_into_path(&folder)?;
     pack_image(&folder, &tracer_config(Architecture::HERE, LayerFormat::Plain), &archive)?;

@@ -9,6 +9,7 @@ mod demo;
 mod fuzz;
 mod generate;
 mod image;
+mod libraries;
 mod oci;
 mod page;
 mod push;

@@ -12,10 +12,10 @@ const TRACER_LAB: &str = "tracer-lab";
 
 /// Finds this crate's own program, which runs inside the pods.
 ///
-/// Searches the folder of the running program and the folder above it, because tests run in `target/debug/deps`.
+/// Also searches the folders above the running program, because tests run in `target/debug/build/PACKAGE/HASH/out`.
 pub(crate) fn locate_tracer_lab() -> Result<PathBuf> {
     let running = std::env::current_exe().context("cannot find the path of this program")?;
-    let folders = running.ancestors().skip(1).take(2);
+    let folders = running.ancestors().skip(1).take(5);
     let mut candidates = folders.map(|folder| folder.join(TRACER_LAB));
     match candidates.find(|candidate| candidate.is_file()) {
         Some(candidate) => Ok(candidate),

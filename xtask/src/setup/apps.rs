@@ -2,7 +2,6 @@
 //!
 //! The programs come from Debian, conda-forge and Maven Central. Common libraries, such as glibc, are this machine's.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -15,6 +14,7 @@ use super::debian::{self, DebianProgram, PrivateApt, STABLE_SUITE};
 use super::downloads;
 use super::lab_images::{PROMETHEUS, unpack_prometheus};
 use super::{InstallStamp, move_into_place};
+use crate::libraries::list_needed_files;
 use crate::oci::{self, ImageConfig, LayerFormat};
 use crate::shell;
 use crate::workspace::Workspace;
@@ -93,9 +93,8 @@ fn copy_libraries(root: &Path) -> Result<()> {
     let folders = ["usr/lib/x86_64-linux-gnu", "lib/x86_64-linux-gnu"].map(|folder| root.join(folder));
     let mut ldd = Command::new("ldd");
     ldd.current_dir(root).env("LD_LIBRARY_PATH", std::env::join_paths(folders)?).args(LINKED).args(java);
-    let output = shell::read_output(&mut ldd)?;
-    let paths = output.split_whitespace().map(Path::new);
-    let libraries: BTreeSet<_> = paths.filter(|path| path.is_absolute() && !path.starts_with(root)).collect();
+    let libraries =
+        list_needed_files(&shell::read_output(&mut ldd)?).into_iter().filter(|path| !path.starts_with(root));
     shell::run(Command::new("cp").args(["--dereference", "--parents"]).args(libraries).arg(root))
 }
 

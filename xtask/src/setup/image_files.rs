@@ -8,6 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 use serde_json::json;
 
+use crate::libraries::list_needed_files;
 use crate::oci::{self, ImageConfig, LayerFormat};
 
 /// Creates an image from the files that `fill` puts into a folder.
@@ -67,8 +68,7 @@ pub(super) fn copy_libraries(root: &Path, program: &Path) -> Result<()> {
     if output.contains("not found") {
         bail!("cannot run {} with the libraries of this machine:\n{output}", program.display());
     }
-    let mut paths = output.split_whitespace().filter(|word| word.starts_with('/') && word.contains(".so"));
-    paths.try_for_each(|path| copy_to_same_path(Path::new(path), root))
+    list_needed_files(&output).iter().try_for_each(|path| copy_to_same_path(path, root))
 }
 
 fn copy_to_same_path(file: &Path, root: &Path) -> Result<()> {

@@ -12,6 +12,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use serde_json::json;
 
+use crate::libraries::list_needed_files;
 use crate::setup::kernel::KernelPackage;
 use crate::shell;
 
@@ -125,14 +126,7 @@ fn read_file(path: &Path) -> Result<Vec<u8>> {
 
 /// Returns the shared libraries of programs, with the paths at which the dynamic linker finds them.
 fn shared_libraries(programs: &[PathBuf]) -> Result<BTreeSet<PathBuf>> {
-    Ok(parse_ldd(&shell::read_output(Command::new("ldd").args(programs))?))
-}
-
-/// Returns the paths of the libraries in the output of `ldd`. Skips the headings, in which `ldd` prints the path of a
-/// program followed by a colon.
-fn parse_ldd(ldd: &str) -> BTreeSet<PathBuf> {
-    let words = ldd.split_whitespace().filter(|word| word.starts_with('/') && !word.ends_with(':'));
-    words.map(PathBuf::from).collect()
+    Ok(list_needed_files(&shell::read_output(Command::new("ldd").args(programs))?))
 }
 
 /// Returns iptables' extension libraries. They are in the folder `xtables` beside `libxtables.so`.
@@ -337,14 +331,6 @@ impl CpioArchive {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn finds_only_libraries_in_the_output_of_ldd() {
-        let ldd = "/usr/sbin/ip:\n\tlinux-vdso.so.1 (0x00007ffd)\n\tlibmnl.so.0 => /lib/x/libmnl.so.0 (0x00007f1)\n\
-                   \t/lib64/ld-linux-x86-64.so.2 (0x00007f2)\n/t/kernel:\n\tlibmnl.so.0 => /lib/x/libmnl.so.0 (0x00007f3)\n";
-        let found: Vec<_> = parse_ldd(ldd).into_iter().collect();
-        assert_eq!(found, [PathBuf::from("/lib/x/libmnl.so.0"), PathBuf::from("/lib64/ld-linux-x86-64.so.2")]);
-    }
 
     #[test]
     fn reads_the_dependencies_of_a_module() {
