@@ -127,9 +127,9 @@ pub(crate) fn build_program(workspace: &Workspace, architecture: Architecture, l
     let program = Path::new(target).join("release/mesh-tracer");
     let mut flags = vec!["--", "-C", linking_flag];
     // Several crates contain the same instances of generic functions. Only amd64 links with lld, which can merge them.
-    // It also puts similar functions next to each other, where gzip finds them.
+    // It also puts similar functions and similar data next to each other, where gzip finds them.
     if architecture == Architecture::Amd64 {
-        flags.extend(["-C", "link-arg=-Wl,--icf=all,--bp-compression-sort=function"]);
+        flags.extend(["-C", "link-arg=-Wl,--icf=all,--bp-compression-sort=both"]);
     }
     let program = run_release_build(workspace, cargo, &flags, &program)?;
     if linking == Linking::Static {
