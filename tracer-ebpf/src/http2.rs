@@ -17,7 +17,7 @@ use tracer_common::dialogue::{AnswerBody, UNKNOWN_TICKS, answer_state};
 use crate::answers::{AGAIN, Payload, SHORT_ANSWER, Step, excess, open_requests, take_four};
 use crate::http2_frame::{FRAME_HEADER, Frame};
 use crate::http2_streams::{ASKED, BEGUN, EPOCH, Stream};
-use crate::http2_window::{Window, read_constant_block};
+use crate::http2_window::{Window, is_constant_block};
 use crate::live_sockets::{TrackedSocket, argument};
 use crate::packet::{PayloadSpan, RawPacket};
 use crate::{missed_frames, ring, waits};
@@ -174,7 +174,11 @@ extern "C" fn check_head(packet: *mut __sk_buff, socket: *mut TrackedSocket, pie
     let (Some(socket), Some(piece)) = (argument(socket), argument(piece)) else { return NOTHING };
     let (ctx, segment, direction) = (SkBuffContext::from_raw(packet), piece.segment, piece.body.direction);
     let payload = Payload { ctx, socket, segment, direction, now: 0, begins_turn: false };
-    if read_constant_block(&payload, piece.start, piece.body.frame_left) == Some(STATUS_OK) { FRAME } else { PIECE }
+    if is_constant_block(&payload, piece.start, piece.body.frame_left, |first| first == STATUS_OK) {
+        FRAME
+    } else {
+        PIECE
+    }
 }
 
 #[unsafe(no_mangle)]
@@ -207,7 +211,7 @@ extern "C" fn finish_piece(
     let is_block = body.frame_kind == HEADERS && body.frame_flags & !END_STREAM == END_HEADERS;
     if is_emitted != 0 {
         missed_frames::note_emitted_piece(payload.socket, body.state, is_block && body.frame_flags == END_HEADERS);
-    } else if is_block && read_constant_block(&payload, *start, body.frame_left).is_some() {
+    } else if is_block && is_constant_block(&payload, *start, body.frame_left, |_| true) {
         // This block is counted, and the daemon's table is still right.
         return 0;
     } else {

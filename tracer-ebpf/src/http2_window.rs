@@ -87,17 +87,18 @@ impl Window {
     }
 }
 
-/// Returns the first byte of the header block at this position, if the block leaves HPACK's table as it is. It may have up
-/// to 16 fields: short references, and values for static names that are not added to the table, as for `content-length`.
+/// Returns whether the header block at this position begins with a byte that `fits`, and leaves HPACK's table as it is. It
+/// may have up to 16 fields: short references, and values for static names that are not added to the table, as for
+/// `content-length`.
 #[inline(always)]
-pub fn read_constant_block(payload: &Payload<'_>, start: u32, length: u32) -> Option<u8> {
+pub fn is_constant_block(payload: &Payload<'_>, start: u32, length: u32, fits: impl Fn(u8) -> bool) -> bool {
     if length.wrapping_sub(1) >= MAX_BLOCK || start + length > payload.segment.length {
-        return None;
+        return false;
     }
-    let window = Window::open(payload, start)?;
-    let first = window.read(0) as u8;
-    let is_constant = skip_constant_fields(window.copy, window.at, window.at.wrapping_add(length)) != 0;
-    (is_constant && window.is_intact()).then_some(first)
+    let Some(window) = Window::open(payload, start) else { return false };
+    fits(window.read(0) as u8)
+        && skip_constant_fields(window.copy, window.at, window.at.wrapping_add(length)) != 0
+        && window.is_intact()
 }
 
 /// # Safety
