@@ -10,6 +10,7 @@ use crate::socket::{
     ResponseBody, Socket, SocketChange, SocketEvent, Stall, Unfinished,
 };
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 use tracer_istio::gap::GapKind;
 use tracer_istio::net::{Endpoint, Ktime, Name, ZTUNNEL_MARK};
@@ -147,6 +148,8 @@ const FAREWELL_BYTES: u16 = 5;
 const TLS_FAREWELL_BYTES: u16 = 46;
 /// The largest TLS alert, with the ChangeCipherSpec before it.
 const ALERT_BYTES: u64 = 40;
+/// A server's first turn of this size is a HelloRetryRequest.
+const RETRY_REQUEST: RangeInclusive<u16> = 41..=110;
 /// An error code of HTTP/2.
 const CANCEL: u32 = 8;
 
@@ -179,7 +182,7 @@ impl Ending {
                 Protocol::Http1 | Protocol::Http2 => dialogue.has_answered,
                 _ if close.opened.is_none() && close.sent.min(close.received) > 0 => true,
                 Protocol::Opaque => dialogue.turns >= 2,
-                Protocol::Tls => dialogue.turns >= 4,
+                Protocol::Tls => count_tls_turns(&dialogue, side) >= 4,
             },
             waited: if unfinished.is_some() { pause + waited } else { waited },
             idle: if is_unread && !is_late { pause + waited } else { dialogue.quiet.into() },
@@ -196,6 +199,12 @@ impl Ending {
     pub(super) fn may_cut_answer(&self) -> bool {
         self.unfinished.is_some() || self.protocol == Protocol::Http2
     }
+}
+
+/// Returns the number of turns, without the two that a HelloRetryRequest adds to the handshake.
+pub(super) fn count_tls_turns(dialogue: &Dialogue, side: Side) -> u8 {
+    let first_answer = if side == Side::Client { dialogue.first_received } else { dialogue.first_sent };
+    if RETRY_REQUEST.contains(&first_answer) && dialogue.turns > 3 { dialogue.turns - 2 } else { dialogue.turns }
 }
 
 fn is_request_open(dialogue: &Dialogue, side: Side) -> bool {

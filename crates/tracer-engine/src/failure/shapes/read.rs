@@ -2,10 +2,9 @@
 //!
 //! The sizes are those of OpenSSL 3.0, Go 1.26, Java 17, Node 20, HAProxy 2.6, PostgreSQL 15 and MariaDB 10.11.
 
-use crate::failure::sign::Ending;
+use crate::failure::sign::{Ending, count_tls_turns};
 use crate::flow::Side;
 use crate::socket::{Close, Dialogue, Direction, Greeting, Payload, Protocol};
-use std::ops::RangeInclusive;
 use std::time::Duration;
 use tracer_istio::net::Ktime;
 use tracer_istio::verdict::Cause;
@@ -83,8 +82,6 @@ const ENCRYPTED_ALERTS: [u64; 2] = [24, 40];
 const CLIENT_ALERTS: [u16; 6] = [6, 7, 13, 30, 40, 46];
 /// The largest turn of a client that has only a ChangeCipherSpec, a Finished and `close_notify`.
 const BARE_FINISH: u16 = 104;
-/// A server's first turn of this size is a HelloRetryRequest.
-const RETRY_REQUEST: RangeInclusive<u16> = 41..=110;
 /// The largest ClientHello of a check that accepts any answer, such as HAProxy's `ssl-hello-chk`.
 const CHECK_HELLO: u16 = 128;
 /// The longest first message that may need no answer, such as PostgreSQL's CancelRequest.
@@ -160,10 +157,10 @@ impl ClosedConnection<'_> {
     }
 
     fn read_tls(&self) -> Option<Reading> {
-        let Dialogue { turns, turn_bytes, first_sent, first_received, .. } = self.dialogue;
+        let Dialogue { turn_bytes, first_sent, first_received, .. } = self.dialogue;
         let client_rest = self.close.sent.saturating_sub(first_sent.into());
         let server_rest = self.close.received.saturating_sub(first_received.into());
-        let turns = if RETRY_REQUEST.contains(&first_received) && turns > 3 { turns - 2 } else { turns };
+        let turns = count_tls_turns(&self.dialogue, Side::Client);
         let is_by_server = self.ending.by == Side::Server;
         let alert = |by, proof| Some(Reading::Suspect(Shape::Alert(by), proof));
         let left = |by| self.is_prompt().then_some(Reading::Suspect(Shape::HandshakeLeft(by), Proof::Repetition));

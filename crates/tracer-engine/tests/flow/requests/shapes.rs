@@ -154,6 +154,17 @@ fn checks_and_unused_tls_connections_are_no_failures() {
 }
 
 #[test]
+fn a_hello_retry_request_makes_no_connection_a_reused_one() {
+    for handshake in ["C517 S835", "C318 S99 C292 S798"] {
+        let count_cuts = |rest: &str| {
+            let scene = Scene::new().call(&tls(), &[&format!("{handshake} {rest}")], true);
+            scene.failures(&[PLAIN, PLAIN_SERVER]).len()
+        };
+        assert_eq!((count_cuts("C158 SR"), count_cuts("C158 S700 C101 SR")), (0, 1), "{handshake}");
+    }
+}
+
+#[test]
 fn a_failed_handshake_behind_a_sidecar_counts_once_and_is_no_success() {
     // The second connection has its verdict before it ends.
     for (script, is_doubted) in [("C517 S856 C7 C", true), ("C517 S856 +20 C7 C", false)] {
