@@ -148,8 +148,8 @@ const FAREWELL_BYTES: u16 = 5;
 const TLS_FAREWELL_BYTES: u16 = 46;
 /// The largest TLS alert, with the ChangeCipherSpec before it.
 const ALERT_BYTES: u64 = 40;
-/// A server's first turn of this size is a HelloRetryRequest.
-const RETRY_REQUEST: RangeInclusive<u16> = 41..=110;
+/// A server's first turn of this size is a HelloRetryRequest. A resumed session of TLS 1.2 with AES-GCM needs more.
+const RETRY_REQUEST: RangeInclusive<u16> = 41..=104;
 /// An error code of HTTP/2.
 const CANCEL: u32 = 8;
 

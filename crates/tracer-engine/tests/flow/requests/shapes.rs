@@ -155,7 +155,7 @@ fn checks_and_unused_tls_connections_are_no_failures() {
 
 #[test]
 fn a_hello_retry_request_makes_no_connection_a_reused_one() {
-    for handshake in ["C517 S835", "C318 S99 C292 S798"] {
+    for handshake in ["C517 S835", "C517 S109", "C318 S99 C292 S798"] {
         let count_cuts = |rest: &str| {
             let scene = Scene::new().call(&tls(), &[&format!("{handshake} {rest}")], true);
             scene.failures(&[PLAIN, PLAIN_SERVER]).len()
