@@ -73,6 +73,7 @@ fn with_budget(net: u8) -> (Namespace, Trace) {
 
 /// Ends the trace. Returns what was counted, which must all be of this namespace, and whether peers are hidden.
 fn finish(trace: &mut Trace, namespace: &Namespace) -> (ShedCounts, bool) {
+    namespace.flush_loopback();
     (0..2).for_each(|_| trace.scan_for_late_events());
     trace.detach();
     let counts = trace.probes.read_counts().expect("counts");
@@ -226,6 +227,7 @@ async fn closes_wait_in_the_kernel_while_the_ring_is_tight() {
         trace.drain();
     }
     drop(held);
+    busy.flush_loopback();
     trace.drain();
     let is_close = |change: &SocketChange| matches!(change, SocketChange::Closed(close) if close.opened.is_some());
     let (at_once, closed_at) = (count(&trace.events, is_close), clock::ktime());

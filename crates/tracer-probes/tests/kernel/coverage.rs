@@ -205,6 +205,7 @@ async fn reports_the_thread_that_called_connect() {
         let status = unsafe { libc::fchown(std::os::fd::AsRawFd::as_raw_fd(&client), 1337, 1337) };
         assert_eq!(status, 0);
         client.connect(&listener.local_addr().expect("an address").into()).expect("a connection");
+        let _server = listener.accept().expect("a connection");
         // SAFETY: no arguments.
         u32::try_from(unsafe { libc::gettid() }).expect("a tid")
     });

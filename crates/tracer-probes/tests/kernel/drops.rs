@@ -146,6 +146,7 @@ async fn an_ingress_drop_has_the_cookie_of_its_receiver() {
         // SO_LINGER 0, the client's socket closes at once.
         SockRef::from(&client).set_linger(Some(Duration::ZERO)).expect("an option");
     });
+    namespace.flush_loopback();
     trace.wait_for_ends(1, 0).await;
     let server = trace.accepted()[0].socket;
     let mut filtered = trace.dropped.iter().filter(|dropped| &*dropped.reason == "SOCKET_FILTER").peekable();

@@ -1,7 +1,7 @@
 //! Test support: a network namespace, sockets in it, and the events that they cause.
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::os::linux::fs::MetadataExt;
 use std::process::Command;
@@ -56,6 +56,20 @@ impl Namespace {
         let jobs = self.jobs.as_ref().expect("a namespace that lives");
         jobs.send(Box::new(move || drop(send_result.send(job())))).expect("the namespace's thread");
         receive_result.recv().expect("the job failed: see above")
+    }
+
+    /// Waits until the segments that were sent have arrived, and the kernel's answers to them too.
+    ///
+    /// While ksoftirqd is runnable, Linux 6.1 delivers a packet only after its sender has gone on. Each CPU keeps their
+    /// order, so each datagram follows one more answer.
+    pub(crate) fn flush_loopback(&self) {
+        self.run(|| {
+            let socket = UdpSocket::bind("127.0.0.1:0").expect("a socket");
+            socket.connect(socket.local_addr().expect("an address")).expect("a peer");
+            for _ in 0..4 {
+                socket.send(&[0]).and_then(|_| socket.recv(&mut [0])).expect("a datagram");
+            }
+        });
     }
 }
 

@@ -63,6 +63,7 @@ async fn reports_later_which_sockets_closed_while_the_ring_was_full() {
     }
     assert_eq!((trace.connected().len(), trace.accepted().len()), (CONNECTIONS, CONNECTIONS));
     drop(open);
+    namespace.flush_loopback();
     trace.drain();
     assert!(trace.probes.read_counts().expect("counts").of(EventKind::Close).lost > 0, "the ring was not full");
     // Each scan reports only as many sockets as the ring has room for.
@@ -145,6 +146,7 @@ async fn a_namespace_with_many_sockets_leaves_room_for_others() {
         for (mut client, mut server) in few {
             client.write_all(b"hello").expect("a write");
             server.write_all(b"hello").expect("a write");
+            server.peek(&mut [0]).and_then(|_| client.peek(&mut [0])).expect("the first bytes");
         }
         ports
     });

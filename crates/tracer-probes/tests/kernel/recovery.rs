@@ -231,15 +231,25 @@ async fn a_scan_recovers_a_close_from_the_packets() {
 async fn recover_failed_connect(net: u8, before: &'static str, after: &'static str) -> (SocketEvent, EventCounts) {
     let (namespace, mut trace) = isolated_trace(net, 1 << net);
     let mut entry = SocketMapEntry::open(1 << net);
-    let client = namespace.run(move || {
-        sh(before);
-        let client = tcp4();
-        client.set_nonblocking(true).expect("an option");
-        client.connect(&address(&format!("127.8.{net}.1:9")).into()).expect_err("in progress");
-        client
-    });
-    let cookie = client.cookie().expect("a cookie");
-    assert!(entry.load(cookie), "the socket is not tracked");
+    namespace.run(move || sh(before));
+    let mut tries = 0..5;
+    let (client, cookie) = loop {
+        tries.next().expect("a tracked socket");
+        let client = namespace.run(move || {
+            let client = tcp4();
+            client.set_nonblocking(true).expect("an option");
+            client.connect(&address(&format!("127.8.{net}.1:9")).into()).expect_err("in progress");
+            client
+        });
+        let cookie = client.cookie().expect("a cookie");
+        namespace.flush_loopback();
+        if entry.load(cookie) {
+            break (client, cookie);
+        }
+        // An ICMP error that arrives after connect(2) has returned ends the connect at once.
+        trace.wait_for_ends(0, 1).await;
+        trace.events.clear();
+    };
     namespace.run(move || sh(after));
     trace.wait_for_ends(0, 1).await;
     // This second connect(2) returns the error of the first, and clears the socket's addresses. The recovered event

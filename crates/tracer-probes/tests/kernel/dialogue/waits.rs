@@ -100,6 +100,7 @@ async fn a_server_that_has_read_gigabytes_of_one_turn_does_not_hang() {
     }
     stay_silent(4200);
     pair.client.write_all(b"the next piece").expect("a write");
+    pair.server.peek(&mut [0]).expect("the next piece");
     trace.probes.find_waiting_requests().expect("a scan");
     trace.detach();
     assert!(waits(&trace, &pair).iter().all(|(_, is_of_server, _)| !is_of_server), "{}", trace.list());
