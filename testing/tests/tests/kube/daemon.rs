@@ -11,16 +11,16 @@ use std::process::Command;
 use tracer_harness::processes::{Daemon, DaemonBuilder, FactsSource, poll};
 use tracer_lab::kubernetes::{ApiServer, ApiServerOptions, Fault, FaultProxy, ServiceAccount};
 
-fn build_daemon(facts: FactsSource<'_>) -> DaemonBuilder<'_> {
+pub(crate) fn build_daemon(facts: FactsSource<'_>) -> DaemonBuilder<'_> {
     DaemonBuilder::new(tracer_tests::mesh_tracer(), facts).env("NODE_NAME", "n1")
 }
 
-async fn start_with_kubeconfig(server: &ApiServer, account: &ServiceAccount) -> Daemon {
+pub(crate) async fn start_with_kubeconfig(server: &ApiServer, account: &ServiceAccount) -> Daemon {
     build_daemon(FactsSource::Kube(&write_kubeconfig(server, account, &server.url()).await)).start().unwrap()
 }
 
 /// Returns the exit status and the text of `status`.
-fn read_status(daemon: &Daemon) -> (Option<i32>, String) {
+pub(crate) fn read_status(daemon: &Daemon) -> (Option<i32>, String) {
     let output = daemon.client(&["status"]).output().unwrap();
     (output.status.code(), String::from_utf8(output.stdout).unwrap())
 }
@@ -30,7 +30,7 @@ fn read_facts(daemon: &Daemon, kind: &str) -> Value {
     daemon.status().unwrap()["facts"].as_array().unwrap().iter().find(|facts| facts["kind"] == kind).unwrap().clone()
 }
 
-fn wait_until(what: &str, condition: impl Fn() -> bool) {
+pub(crate) fn wait_until(what: &str, condition: impl Fn() -> bool) {
     poll(|| condition().then_some(())).expect(what);
 }
 
@@ -82,7 +82,7 @@ async fn is_ready_but_degraded_if_a_kind_is_forbidden() {
 }
 
 /// Runs the commands that `status` prints.
-fn run_printed_commands(server: &ApiServer, daemon: &Daemon) {
+pub(crate) fn run_printed_commands(server: &ApiServer, daemon: &Daemon) {
     let (_, text) = read_status(daemon);
     let commands: Vec<_> = text.lines().map(str::trim).filter(|line| line.starts_with("kubectl ")).collect();
     assert!(!commands.is_empty(), "{text}");

@@ -20,6 +20,7 @@ mod objects;
 mod on_demand;
 mod outages;
 mod overlays;
+mod plugins;
 mod scraper;
 
 use serde_json::{Value, json};

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tracer_lab::kubernetes::{SimulatedDaemons, SimulatedFleet, render_kubeconfig};
+use tracer_objects::ObjectKind;
 
 const CHECK: &str = "mesh-tracer check --kube";
 
@@ -59,6 +60,50 @@ spec: {policyName: volumes, validationActions: [Deny]}
 ",
     );
     cluster.wait_for(CHECK, 1, &["WARN pod it is refused in namespace default", "no hostPath here"]);
+}
+
+#[tokio::test]
+async fn names_the_settings_of_a_network_plugin_that_break_istio() {
+    let cluster = EmptyCluster::start(&[]).await;
+    cluster.add_node("a", json!({}), json!({}), json!({})).await;
+    let check_as_visitor = format!("{} {CHECK}", cluster.log_in("visitor"));
+    for (script, status) in [(CHECK, 0), (&check_as_visitor, 1)] {
+        let text = cluster.wait_for(script, status, &["platform"]);
+        assert!(!text.contains("network plugin"), "{text}");
+    }
+
+    let cilium = |data: Value| {
+        let metadata = json!({ "name": "cilium-config", "namespace": "kube-system" });
+        json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": data })
+    };
+    let felix = |spec: Value| {
+        let metadata = json!({ "name": "default" });
+        json!({ "apiVersion": "crd.projectcalico.org/v1", "kind": "FelixConfiguration", "metadata": metadata, "spec": spec })
+    };
+    for (kind, breaking, repair, repaired) in [
+        (
+            ObjectKind::CiliumNetworkPolicy,
+            cilium(json!({ "kube-proxy-replacement": "true" })),
+            "set `bpf-lb-sock-hostns-only: \"true\"`",
+            cilium(json!({ "kube-proxy-replacement": "true", "bpf-lb-sock-hostns-only": "true" })),
+        ),
+        (
+            ObjectKind::FelixConfiguration,
+            felix(json!({ "bpfEnabled": true })),
+            "set `bpfConnectTimeLoadBalancing: Disabled`",
+            felix(json!({ "bpfEnabled": true, "bpfConnectTimeLoadBalancing": "Disabled" })),
+        ),
+    ] {
+        cluster.0.install(vec![crate::plugin_crd(kind)]).await.unwrap();
+        let found = format!("network plugin {}", breaking["kind"].as_str().unwrap());
+        cluster.apply(&breaking.to_string());
+        cluster.wait_for(CHECK, 1, &[&format!("WARN {found}"), repair]);
+        cluster.apply(&repaired.to_string());
+        let text = cluster.wait_for(CHECK, 0, &[&format!("OK {found}")]);
+        assert!(!text.contains("WARN network plugin"), "{text}");
+    }
+    let text = cluster.wait_for(&check_as_visitor, 1, &[]);
+    assert_eq!(text.matches("? network plugin cannot read its settings").count(), 2, "{text}");
 }
 
 /// The API server is real, and simulated daemons answer the exec requests.
