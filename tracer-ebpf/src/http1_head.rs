@@ -196,7 +196,7 @@ unsafe fn read_head_line(copy: *mut HeadCopy) -> u32 {
             // The lowest set bit is in the first byte that is a line feed.
             let found = other.wrapping_sub(spread(1)) & !other & spread(0x80);
             if found != 0 {
-                let first = (found & found.wrapping_neg()) >> 7;
+                let first = found.isolate_lowest_one() >> 7;
                 line = Some(start + skipped + (first.wrapping_mul(0x0102_0304_0506_0708) >> 56) as u32);
                 break;
             }
