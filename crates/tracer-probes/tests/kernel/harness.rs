@@ -63,13 +63,16 @@ impl Namespace {
     /// While ksoftirqd is runnable, Linux 6.1 delivers a packet only after its sender has gone on. Each CPU keeps their
     /// order, so each datagram follows one more answer.
     pub(crate) fn flush_loopback(&self) {
-        self.run(|| {
-            let socket = UdpSocket::bind("127.0.0.1:0").expect("a socket");
-            socket.connect(socket.local_addr().expect("an address")).expect("a peer");
-            for _ in 0..4 {
-                socket.send(&[0]).and_then(|_| socket.recv(&mut [0])).expect("a datagram");
+        let socket = self.run(|| UdpSocket::bind("127.0.0.1:0").expect("a socket"));
+        socket.connect(socket.local_addr().expect("an address")).expect("a peer");
+        let flush_each_cpu = move || {
+            for _ in aya::util::online_cpus().expect("CPUs").into_iter().filter(|cpu| move_to_cpu(*cpu)) {
+                for _ in 0..4 {
+                    socket.send(&[0]).and_then(|_| socket.recv(&mut [0])).expect("a datagram");
+                }
             }
-        });
+        };
+        std::thread::spawn(flush_each_cpu).join().expect("a flush");
     }
 }
 
@@ -334,6 +337,16 @@ fn allow_files(count: u64) {
     // SAFETY: the structure lives during the call.
     let status = unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) };
     assert_eq!(status, 0, "setrlimit: {}", std::io::Error::last_os_error());
+}
+
+/// Pins this thread to a CPU. Returns `false` if its cgroup excludes that CPU.
+pub(crate) fn move_to_cpu(cpu: u32) -> bool {
+    // SAFETY: the set consists of integers, and lives during the calls.
+    unsafe {
+        let mut cpus: libc::cpu_set_t = std::mem::zeroed();
+        libc::CPU_SET(cpu as usize, &mut cpus);
+        libc::sched_setaffinity(0, size_of_val(&cpus), &raw const cpus) == 0
+    }
 }
 
 pub(crate) fn tcp4() -> Socket {

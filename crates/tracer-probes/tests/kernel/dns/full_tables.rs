@@ -4,7 +4,7 @@ use tracer_common::dns::DnsClient;
 use tracer_system::clock;
 
 use super::{A, DnsPod, FOUND, NONE, NXDOMAIN, answer, describe, question, take_events};
-use crate::harness::Trace;
+use crate::harness::{Trace, move_to_cpu};
 use crate::socket_map::open_hash_maps;
 
 /// Keeps this thread on its CPU, because a new entry of an LRU map ages only while its own CPU adds further ones. Returns how
@@ -13,16 +13,6 @@ fn prepare_flood(size: usize) -> usize {
     // SAFETY: the call has no arguments.
     assert!(move_to_cpu(unsafe { libc::sched_getcpu() }.try_into().expect("a CPU")));
     3 * (size + 128 * aya::util::online_cpus().expect("CPUs").len())
-}
-
-/// Pins this thread to a CPU. Returns `false` if its cgroup excludes that CPU.
-fn move_to_cpu(cpu: u32) -> bool {
-    // SAFETY: the set consists of integers, and lives during the calls.
-    unsafe {
-        let mut cpus: libc::cpu_set_t = std::mem::zeroed();
-        libc::CPU_SET(cpu as usize, &mut cpus);
-        libc::sched_setaffinity(0, size_of_val(&cpus), &raw const cpus) == 0
-    }
 }
 
 fn describe_each<const N: usize>(trace: &mut Trace, pods: [&DnsPod; N]) -> [Vec<String>; N] {
