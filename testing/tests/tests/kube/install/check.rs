@@ -95,6 +95,7 @@ async fn names_the_settings_of_a_network_plugin_that_break_istio() {
         ),
     ] {
         cluster.0.install(vec![crate::plugin_crd(kind)]).await.unwrap();
+        cluster.wait_for(&format!("kubectl get {}.{}", kind.plural(), kind.group()), 0, &[]);
         let found = format!("network plugin {}", breaking["kind"].as_str().unwrap());
         cluster.apply(&breaking.to_string());
         cluster.wait_for(CHECK, 1, &[&format!("WARN {found}"), repair]);
