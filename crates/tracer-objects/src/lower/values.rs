@@ -71,7 +71,10 @@ impl ValueParser {
         if self.unread.len() < MAX_UNREAD {
             let [field, value, why] =
                 [&*field.to_string(), value, why].map(|text| tracer_text::phrase(text).as_ref().into());
-            self.unread.push(UnreadValue { field, value, why });
+            let unread = UnreadValue { field, value, why };
+            if !self.unread.contains(&unread) {
+                self.unread.push(unread);
+            }
         } else if let Some(last) = self.unread.last_mut() {
             *last = UnreadValue { field: "others".into(), value: "".into(), why: "cannot be read either".into() };
         }

@@ -55,3 +55,11 @@ fn only_the_settings_that_are_read_are_stored() {
         ObjectKind::CiliumConfig.decode(json!({"data": {"bpf-lb-sock": "true", "etcd-config": "s3cret"}})).unwrap();
     assert_eq!(serde_json::to_value(object).unwrap()["data"], json!({"bpf-lb-sock": "true"}));
 }
+
+#[test]
+fn an_unreadable_value_is_named_once() {
+    let object = ObjectKind::CiliumNetworkPolicy.decode(policy(&json!(5))).unwrap();
+    let delta = lower(&ClusterEvent::Applied(Box::new(object)), &IstioInstallation::default()).unwrap().unwrap();
+    let unread = delta.unread().expect("an unreadable value").to_string();
+    assert_eq!(unread.matches("spec.ingress is not a list").count(), 1, "{unread}");
+}
