@@ -276,7 +276,7 @@ pub struct FactsStatus {
     /// For the kind `MeshConfig`, a description of each revision that the daemon uses. The main revision comes first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub revisions: Vec<String>,
-    /// For network policies, the limits of what they explain: they may not be read, or seem not to be enforced.
+    /// What limits the verdicts: an optional kind may not be read, or network policies seem not to be enforced.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }

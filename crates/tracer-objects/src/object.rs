@@ -379,6 +379,11 @@ impl ObjectKind {
             || self.is_of_gateways()
     }
 
+    /// Returns whether the kind is optional, but a verdict can be wrong or have a gap without it.
+    pub fn is_missed_if_withheld(self) -> bool {
+        self.is_optional() && self != Self::MutatingWebhookConfiguration
+    }
+
     /// Returns whether only the calls through gateways need this kind.
     pub fn is_of_gateways(self) -> bool {
         matches!(self.fact_kind(), tracer_istio::gateway_kind!(Kind))

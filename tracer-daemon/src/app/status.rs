@@ -466,10 +466,7 @@ impl DaemonStatus {
                 if kind == Kind::MeshConfig {
                     state.mesh.describe(&mut status, &state.watched);
                 }
-                if kind.is_network_policy() || kind.is_of_plugin() || matches!(kind, tracer_istio::gateway_kind!(Kind))
-                {
-                    optional_kinds::describe(kind, &mut status, &state.watched, state.unenforced.as_ref());
-                }
+                optional_kinds::describe(kind, &mut status, &state.watched, state.unenforced.as_ref());
                 status
             };
             kinds.into_iter().map(status_of).collect()

@@ -1,4 +1,4 @@
-//! The commands that let the daemon read the objects of a control plane, network policies, or the kinds of gateways.
+//! The commands that let the daemon read the objects of a control plane, or an optional kind.
 
 use super::control_planes::is_dns_label;
 use super::{WatchScope, WatchState, WatchedCollection};
@@ -18,9 +18,7 @@ impl WatchedCollection {
             (ObjectKind::ConfigMap, WatchScope::Object { namespace, .. }) if is_dns_label(namespace) => {
                 (format!(" -n {namespace}"), "role", "mesh-tracer-mesh-config", "configmaps")
             }
-            (kind, _)
-                if kind.fact_kind().is_network_policy() || kind.fact_kind().is_of_plugin() || kind.is_of_gateways() =>
-            {
+            (kind, _) if kind.is_missed_if_withheld() => {
                 (String::new(), "clusterrole", &*policy_role, policies.trim_end_matches('.'))
             }
             _ => return Vec::new(),

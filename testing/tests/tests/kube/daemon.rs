@@ -97,9 +97,12 @@ async fn fails_without_the_mesh_configuration_and_prints_commands_that_cure_it()
     let daemon = start_with_kubeconfig(&server, &account()).await;
     let problem = |daemon: &Daemon| read_facts(daemon, "MeshConfig")["why"].as_str().map(str::to_owned);
     assert_eq!(problem(&daemon), None, "a cluster without Istio is no problem");
-    for (kind, resource) in
-        [("IstioGateway", "gateways.networking.istio.io"), ("Gateway", "gateways.gateway.networking")]
-    {
+    for (kind, resource) in [
+        ("IstioGateway", "gateways.networking.istio.io"),
+        ("Gateway", "gateways.gateway.networking"),
+        ("ProxyConfig", "proxyconfigs.networking.istio.io"),
+        ("TrafficExtension", "trafficextensions.extensions.istio.io"),
+    ] {
         let facts = read_facts(&daemon, kind);
         assert!(facts["state"] == "withheld" && facts["commands"].to_string().contains(resource), "{facts}");
     }

@@ -1,4 +1,4 @@
-//! The part of the status that describes network policies and gateways: kinds that may not be read, and policies without effect.
+//! The part of the status that describes optional kinds that may not be read, and network policies without effect.
 
 use std::collections::BTreeMap;
 use tracer_api::FactsStatus;
@@ -6,7 +6,7 @@ use tracer_engine::UnenforcedPolicies;
 use tracer_istio::mesh::facts::Kind;
 use tracer_kube::watch::{WatchState, WatchedCollection};
 
-/// Adds the notes for a kind of network policies or of gateways. They are no problems of the daemon, so `status` still exits with 0.
+/// Adds the notes for an optional kind. They are no problems of the daemon, so `status` still exits with 0.
 pub(super) fn describe(
     kind: Kind,
     status: &mut FactsStatus,
@@ -14,7 +14,9 @@ pub(super) fn describe(
     unenforced: Option<&UnenforcedPolicies>,
 ) {
     let is_withheld = |(watched, state): &(&WatchedCollection, &WatchState)| {
-        watched.kind.fact_kind() == kind && matches!(state, WatchState::Withheld { .. })
+        watched.kind.fact_kind() == kind
+            && watched.kind.is_missed_if_withheld()
+            && matches!(state, WatchState::Withheld { .. })
     };
     if let Some((watched, state)) = watches.iter().find(is_withheld) {
         status.notes.push(format!("verdicts ignore the kind {}, which {state}", kind.name()));
