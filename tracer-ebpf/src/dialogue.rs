@@ -11,7 +11,7 @@ use crate::answers::{Payload, ticks_since, to_ticks};
 use crate::live_sockets::{TrackedSocket, argument};
 use crate::packet::{PayloadSpan, RawPacket, TcpSegment, is_method, read_words, starts_http2};
 use crate::ring::{self, SharedWord};
-use crate::{http1, http2, late_http2, missed_frames, older, waits};
+use crate::{http1, http2, late_http2, missed_frames, older, tls, waits};
 
 /// The largest distance of `turn_start` from the latest segment, so that sequence numbers can be compared with it. It is
 /// TCP's largest window, so a process has read all that is further back.
@@ -51,7 +51,9 @@ pub fn follow_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: 
         return;
     }
     let new_bytes = if is_first { segment.length } else { end.wrapping_sub(expected) };
-    let Some(begins_turn) = note_payload(socket, segment.payload(), direction, (new_bytes, is_first)) else { return };
+    let Some(begins_turn) = note_payload(ctx, socket, segment.payload(), direction, (new_bytes, is_first)) else {
+        return;
+    };
     if socket.dialogue.protocol == protocol::UNKNOWN {
         if begins_turn && socket.dialogue.has_answered == 0 {
             detect_protocol(ctx, socket, segment, direction);
@@ -75,7 +77,7 @@ pub fn follow_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: 
 /// Same as `follow_payload`, for a segment that is in order and not the first one, and whose protocol is known.
 #[inline(always)]
 pub fn follow_next_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segment: PayloadSpan, direction: u32) {
-    let Some(begins_turn) = note_payload(socket, segment, direction, (segment.length, false)) else { return };
+    let Some(begins_turn) = note_payload(ctx, socket, segment, direction, (segment.length, false)) else { return };
     let (protocol, now) = (socket.dialogue.protocol, socket.dialogue.spoke_at);
     let mut payload = Payload { ctx: SkBuffContext::from_raw(ctx.raw()), socket, segment, direction, now, begins_turn };
     if protocol > protocol::HTTP1 || protocol == protocol::HTTP1 && !http1::follow_usual(&mut payload, true) {
@@ -92,6 +94,7 @@ pub fn follow_next_payload(ctx: &SkBuffContext, socket: &mut TrackedSocket, segm
 /// Notes new payload, and returns whether it begins a turn. Returns `None` if it is no part of a turn.
 #[inline(always)]
 fn note_payload(
+    ctx: &SkBuffContext,
     socket: &mut TrackedSocket,
     segment: PayloadSpan,
     direction: u32,
@@ -108,6 +111,9 @@ fn note_payload(
         socket.reader.turn_start = segment.sequence;
     } else if segment.sequence.wrapping_sub(socket.reader.turn_start) as i32 > MAX_TURN as i32 {
         socket.reader.turn_start = segment.sequence.wrapping_sub(MAX_TURN);
+    }
+    if socket.dialogue.protocol == protocol::TLS && tls::may_be_second_hello(&socket.dialogue, segment.length) {
+        tls::join_tls_hellos(ctx.raw(), socket, segment.offset);
     }
     Some(begins_turn)
 }
@@ -194,9 +200,10 @@ fn note_turn(dialogue: &mut Dialogue, length: u32, direction: u32, now: u32) -> 
         dialogue.turns = dialogue.turns.saturating_add(1);
     }
     dialogue.spoke_at = now;
-    dialogue.turn_bytes = (u32::from(dialogue.turn_bytes) + length.min(0xffff)).min(0xffff) as u16;
+    let add_length = |bytes: u16| (u32::from(bytes) + length.min(0xffff)).min(0xffff) as u16;
+    dialogue.turn_bytes = add_length(dialogue.turn_bytes);
     if dialogue.turns <= 2 {
-        dialogue.first_turns[index] = dialogue.turn_bytes;
+        dialogue.first_turns[index] = add_length(dialogue.first_turns[index]);
     }
     if direction == RECEIVED {
         dialogue.repeats = 0;

@@ -58,6 +58,7 @@ mod packet;
 mod ring;
 mod scope;
 mod socket_scan;
+mod tls;
 mod tracepoints;
 mod untracked;
 mod waits;

@@ -37,7 +37,7 @@ pub struct Dialogue {
     pub pause_before_fin: u32,
     /// The ports of the first sent payload, as they were on the wire: the source port in the upper half.
     pub wire_ports: u32,
-    /// Bytes of the first turn in each direction. Counts saturate.
+    /// Bytes of the first turn in each direction, with the second hellos of TLS. Counts saturate.
     pub first_turns: [u16; 2],
     pub turn_bytes: u16,
     /// Both counts wrap. Their difference is the number of HTTP requests without an answer. The two directions can run

@@ -201,7 +201,8 @@ impl Ending {
     }
 }
 
-/// Returns the number of turns, without the two that a HelloRetryRequest adds to the handshake.
+/// Returns the number of turns, without the two that a HelloRetryRequest adds to the handshake. The probes leave them out
+/// themselves only if the second ServerHello arrives in order, and those of version 0.1.0 never did.
 pub(super) fn count_tls_turns(dialogue: &Dialogue, side: Side) -> u8 {
     let first_answer = if side == Side::Client { dialogue.first_received } else { dialogue.first_sent };
     if RETRY_REQUEST.contains(&first_answer) && dialogue.turns > 3 { dialogue.turns - 2 } else { dialogue.turns }

@@ -17,7 +17,8 @@ pub struct Dialogue {
     /// The number of turns. This count and the byte counts saturate.
     pub turns: u8,
     pub turn_bytes: u16,
-    /// The bytes of the first turn that the socket sent, and of the first that it received.
+    /// The bytes of the first turn that the socket sent, and of the first that it received. Once a TLS server has sent
+    /// a second hello, all payload up to it counts as the first two turns.
     pub first_sent: u16,
     pub first_received: u16,
     /// The number of HTTP requests without a complete answer. In HTTP/1, the status line counts as the answer.

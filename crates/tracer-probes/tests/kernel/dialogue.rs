@@ -4,6 +4,7 @@ mod bodies;
 mod http2;
 mod late_http2;
 mod older;
+mod tls;
 mod waits;
 
 use std::io::{Read, Write};
