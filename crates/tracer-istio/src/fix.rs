@@ -201,7 +201,7 @@ pub(crate) fn find_fix_in(trial: Trial<'_>, calls: &[RejectedCall<'_>]) -> Fix {
     let calls: Vec<RejectedCall<'_>> = calls.collect();
     let outcomes: Vec<_> = calls.iter().map(|rejected| reproduce(&trial, rejected)).collect();
     let describe = |at: usize| describe_case(&trial, &calls[at], outcomes[at].as_deref(), knows_requests[at]);
-    let texts: Vec<CaseTexts> = (0..calls.len()).map(describe).collect();
+    let mut texts: Vec<CaseTexts> = (0..calls.len()).map(describe).collect();
     let mut plan = FixPlan::new(trial, calls.len() > 1);
     for (position, ((rejected, outcomes), connection)) in calls.iter().zip(outcomes).zip(&connections).enumerate() {
         match outcomes {
@@ -211,6 +211,9 @@ pub(crate) fn find_fix_in(trial: Trial<'_>, calls: &[RejectedCall<'_>]) -> Fix {
                 plan.keep_working(position, rejected);
             }
             _ => {}
+        }
+        if let Some(denial) = plan.take_denial(position) {
+            texts[position].add_denial(rejected, &denial);
         }
     }
     let (changes, repairs) = plan.finish(&calls, &connections);

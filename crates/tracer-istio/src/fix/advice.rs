@@ -216,7 +216,19 @@ fn find_gateway_leg(
     find_last_leg(index, call, outcome).filter(|_| outcome.reason == reason)
 }
 
+/// Returns a sentence about the policy that denies a call whose request is unknown.
+pub(super) fn explain_denial(context: &FixContext<'_>) -> String {
+    let explanation = denials::describe_denial(context, false).and_then(|texts| texts.explanation);
+    explanation.unwrap_or_else(|| "An AuthorizationPolicy denies this client.".to_owned())
+}
+
 impl CaseTexts {
+    /// Extends the remedy for a call without a patch by the denial that the call would meet next.
+    pub(super) fn add_denial(&mut self, rejected: &RejectedCall<'_>, denial: &str) {
+        let remedy = self.remedy.as_deref().unwrap_or(reason_text(rejected.reason, rejected.cause).remedy);
+        self.remedy = Some(format!("{remedy} No patch is offered, because the call would then be denied. {denial}"));
+    }
+
     pub(super) fn into_advice(self, changes: &[ObjectChange], repair: Option<&Repair>) -> Advice {
         let Self { explanation, remedy, safer, goal, setting } = self;
         let changes: Vec<&ObjectChange> =

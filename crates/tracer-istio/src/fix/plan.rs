@@ -1,5 +1,6 @@
 //! The search for changes that repair several calls together, and break no other call.
 
+use super::advice::explain_denial;
 use super::context::FixContext;
 use super::gateway::find_last_leg;
 use super::network_policy;
@@ -8,12 +9,12 @@ use super::restart::KeptConnection;
 use super::side_effects::{SideEffect, find_side_effects};
 use super::typical_calls::{find_changed_ports, find_typical_calls};
 use super::{ObjectChange, Proposal, ProposedObject, RejectedCall, Repair, Weakening, choose_outcome};
-use crate::mesh::facts::Fact;
+use crate::mesh::facts::{Fact, Kind};
 use crate::mesh::index::{Index, Trial};
 use crate::net::Ktime;
 use crate::predict::{predict, predict_from};
 use crate::verdict::{Class, FixGoal, Reason, Security, Verdict};
-use crate::walk::outcome::{Call, Outcome, Outcomes};
+use crate::walk::outcome::{Call, Circumstances, Outcome, Outcomes};
 use crate::walk::walk;
 use rustc_hash::FxHashMap as HashMap;
 
@@ -31,6 +32,8 @@ pub(super) struct FixPlan<'i> {
     /// The calls that no later proposal may break.
     requirements: HashMap<Call, Requirement>,
     repairs_several: bool,
+    /// For the position of an observed call, why a policy would deny it after its first proposal that gets so far.
+    denials: HashMap<usize, String>,
 }
 
 /// An object in its latest accepted version.
@@ -86,7 +89,31 @@ struct Requirement {
 impl<'i> FixPlan<'i> {
     /// Creates a plan without accepted objects. `repairs_several` is set if there is more than one call to repair.
     pub(super) fn new(trial: Trial<'i>, repairs_several: bool) -> Self {
-        Self { trial, objects: Vec::new(), repaired: Vec::new(), requirements: HashMap::default(), repairs_several }
+        let (objects, repaired, requirements, denials) = Default::default();
+        Self { trial, objects, repaired, requirements, repairs_several, denials }
+    }
+
+    /// Returns why the call at this position has no patch, if a policy would deny it once its route works.
+    pub(super) fn take_denial(&mut self, position: usize) -> Option<String> {
+        self.denials.remove(&position)
+    }
+
+    /// Returns whether a policy denies an observed call with the present objects, whatever its request is. The simulation
+    /// of such a call leaves a sidecar's policies to the evidence, but the call has not reached them yet.
+    fn note_denial(&mut self, position: usize, rejected: &RejectedCall<'_>) -> bool {
+        let RejectedCall { call, as_of, .. } = *rejected;
+        if call.is_predicted() || self.trial.count_objects(Kind::AuthorizationPolicy) == 0 {
+            return false;
+        }
+        let call = Call { circumstances: Circumstances { any_request: true, ..call.circumstances }, ..call.clone() };
+        let outcomes = walk(&self.trial, &call, as_of);
+        let is_denied = outcomes.iter().all(|outcome| outcome.reason == Reason::AuthorizationDenied);
+        let Some(outcome) = outcomes.first().filter(|_| is_denied) else { return false };
+        let leg = find_last_leg(&self.trial, &call, outcome);
+        let (call, outcome) = leg.as_ref().map_or((&call, outcome), |(call, outcome)| (call, outcome));
+        let context = FixContext::new(&self.trial, call, outcome, as_of);
+        self.denials.entry(position).or_insert_with(|| explain_denial(&context));
+        true
     }
 
     /// Adds objects that repair this call, unless the accepted objects already repair it. The parameter `before` has
@@ -96,7 +123,9 @@ impl<'i> FixPlan<'i> {
         let goal = rejected.goal();
         let outcomes = if self.trial.change_count() == 0 { before } else { walk(&self.trial, call, as_of) };
         let verdict = predict_from(&self.trial, call, as_of, &outcomes);
-        if goal.is_met_by(&verdict) {
+        if goal.is_met_by(&verdict) && self.note_denial(position, rejected) {
+            return;
+        } else if goal.is_met_by(&verdict) {
             self.requirements.insert(call.clone(), Requirement { as_of, goal });
             self.repaired.push(RepairedCall { position, objects: None, verdict, changes: self.trial.change_count() });
             return;
@@ -127,7 +156,8 @@ impl<'i> FixPlan<'i> {
             }
             let enough = best.as_ref().map_or(usize::MAX, |((_, weight), _)| *weight);
             let proposal = network_policy::complete(&mut self.trial, proposal, call, as_of);
-            let Some(working) = proposal.and_then(|own| self.try_proposal(own, rejected, (last_call, outcome), enough))
+            let Some(working) =
+                proposal.and_then(|own| self.try_proposal(own, (position, rejected), (last_call, outcome), enough))
             else {
                 continue;
             };
@@ -146,7 +176,7 @@ impl<'i> FixPlan<'i> {
     pub(super) fn keep_working(&mut self, position: usize, rejected: &RejectedCall<'_>) {
         let RejectedCall { call, as_of, .. } = *rejected;
         let verdict = predict(&self.trial, call, as_of);
-        if FixGoal::Delivered.is_met_by(&verdict) {
+        if FixGoal::Delivered.is_met_by(&verdict) && !self.note_denial(position, rejected) {
             self.requirements.entry(call.clone()).or_insert(Requirement { as_of, goal: FixGoal::Delivered });
             let changes = self.trial.change_count();
             self.repaired.push(RepairedCall { position, objects: Some(Vec::new()), verdict, changes });
@@ -191,7 +221,7 @@ impl<'i> FixPlan<'i> {
     fn try_proposal(
         &mut self,
         proposal: Proposal,
-        rejected: &RejectedCall<'_>,
+        (position, rejected): (usize, &RejectedCall<'_>),
         (last_call, outcome): (&Call, &Outcome),
         enough: usize,
     ) -> Option<WorkingProposal> {
@@ -212,7 +242,10 @@ impl<'i> FixPlan<'i> {
         let own_requirement = Requirement { as_of, goal: rejected.goal() };
         let verdict = predict(&self.trial, call, as_of);
         // The requirement of the rejected call is checked first, because most unsuitable proposals already fail there.
-        if !own_requirement.goal.is_met_by(&verdict) || !self.requirements.iter().all(is_met) {
+        if !own_requirement.goal.is_met_by(&verdict)
+            || !self.requirements.iter().all(is_met)
+            || self.note_denial(position, rejected)
+        {
             self.trial.revert_to(before);
             return None;
         }

@@ -252,9 +252,8 @@ impl<'a> CallContext<'a> {
         Some(Call { request, ..self.call.clone() })
     }
 
-    /// Returns whether the call is only predicted. For an observed flow, the evidence shows what the application did.
     pub(super) fn is_predicted(&self) -> bool {
-        self.call.request.is_some() || self.call.circumstances.any_request
+        self.call.is_predicted()
     }
 
     /// Returns the live pod with this address.

@@ -40,6 +40,13 @@ pub struct Call {
     pub circumstances: Circumstances,
 }
 
+impl Call {
+    /// Returns whether the call is only predicted. For an observed flow, the evidence shows what the application did.
+    pub(crate) fn is_predicted(&self) -> bool {
+        self.request.is_some() || self.circumstances.any_request
+    }
+}
+
 /// Details of an observed flow's path that the facts do not contain. For a call that was not observed, all fields have
 /// their defaults.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]

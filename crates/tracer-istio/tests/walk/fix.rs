@@ -3,7 +3,7 @@
 //! `tracer-cli/tests/commands/explain/fix.rs` tests the shell commands of the fixes. For each test cluster, it applies the
 //! commands to the cluster's objects, and checks that the rejected calls work afterwards.
 
-use crate::mesh::{Mesh, addr, app_label, call, client_hello, http, key, tls};
+use crate::mesh::{Mesh, addr, app_label, authorization, call, client_hello, http, key, tls};
 use tracer_istio::fix::{CallEvidence, Fix, ObjectChange, RejectedCall, find_fix};
 use tracer_istio::mesh::facts::*;
 use tracer_istio::net::Ktime;
@@ -473,4 +473,39 @@ fn restarts_only_a_client_that_still_has_its_connection() {
     let fix = fix_observed(&mut mesh, &call, Cause::ConnectionTooOld, open);
     assert!(fix.changes.is_empty() && restarts(&fix), "only the restart is missing: {fix:?}");
     assert_eq!(fix_observed(&mut mesh, &call, Cause::ConnectionTooOld, replaced).repairs, [None]);
+}
+
+#[test]
+fn offers_no_patch_after_which_a_policy_denies_an_observed_call() {
+    use AuthorizationAction::{Allow, Deny};
+    let fix_observed = |policy: Fact, from: &str, sends: ClientBytes| {
+        let mut mesh = Mesh::strict();
+        mesh.upsert(policy);
+        let observed = Call { request: None, ..call(from, "10.0.0.2:7777", sends) };
+        let verdict = predict(&mesh.index, &observed, Ktime(2));
+        let rejected = RejectedCall::new(&observed, &verdict, Ktime(2)).expect("a rejected call");
+        let Fix { changes, mut advice, .. } = find_fix(&mut mesh.index, &[rejected]);
+        (changes.len(), advice.remove(0).remedy.expect("a remedy"))
+    };
+    for (action, namespace, from, is_denied) in [
+        (Allow, "app", "app/client", false),
+        (Deny, "other", "app/client", false),
+        (Allow, "other", "app/client", true),
+        (Deny, "app", "app/client", true),
+        // PERMISSIVE would lower the protection, and plaintext has no namespace.
+        (Allow, "legacy", "legacy/plain", true),
+        (Deny, "other", "legacy/plain", false),
+    ] {
+        for sends in [http("10.0.0.2"), ClientBytes::Other] {
+            let (changes, remedy) =
+                fix_observed(authorization("app/guard", action.clone(), Some(namespace)), from, sends);
+            let names_policy = remedy.contains("would then be denied") && remedy.contains("app/guard");
+            assert_eq!((changes == 0, names_policy), (is_denied, is_denied), "{action:?} {namespace} {from}: {remedy}");
+        }
+    }
+    // The path of an observed request is unknown, so this policy may allow it.
+    let Fact::AuthorizationPolicy(mut policy) = authorization("app/guard", Allow, None) else { unreachable!() };
+    let path = AttributeMatch { attribute: Attribute::Path, values: vec!["/api".into()], not_values: Vec::new() };
+    policy.rules[0].to = vec![vec![path]];
+    assert_eq!(fix_observed(Fact::AuthorizationPolicy(policy), "app/client", http("10.0.0.2")).0, 1);
 }
