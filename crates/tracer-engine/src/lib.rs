@@ -520,7 +520,11 @@ impl Engine {
     }
 
     /// Emits the record of a look-up, or requests the facts for which it waits.
-    fn judge_lookup(&mut self, lookup: WaitingLookup, now: Ktime, is_last: bool, emit: &mut impl FnMut(Record)) {
+    fn judge_lookup(&mut self, mut lookup: WaitingLookup, now: Ktime, is_last: bool, emit: &mut impl FnMut(Record)) {
+        lookup.replace_loopback(|owner| {
+            let of_cgroup = self.failed_dials.find_addresses(&self.index, owner.cgroup, now);
+            of_cgroup.first().copied().or(self.netns_addresses.get(owner.netns))
+        });
         let (misses, client) = (self.index.count_misses(), lookup.client());
         if let Some(record) = self.lookups.judge(&self.index, lookup, now, is_last) {
             let id = FlowId(self.flows.take_serial());

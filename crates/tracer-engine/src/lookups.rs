@@ -4,7 +4,7 @@ use crate::record::{
     EvidenceKind, EvidenceLine, Failure, FlowId, FlowOutcome, FlowRecord, LegKind, Party, Reporter, SeenFrom,
     Simulation, Traffic, VerdictScope,
 };
-use crate::socket::{Lookup, LookupEvent, LookupResult, Socket};
+use crate::socket::{Lookup, LookupEvent, LookupResult, Socket, SocketOwner};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
@@ -60,6 +60,14 @@ impl From<LookupEvent> for WaitingLookup {
 impl WaitingLookup {
     pub(crate) fn client(&self) -> IpAddr {
         self.event.socket.local.ip
+    }
+
+    /// Gives a question on the loopback interface the address of its pod, which `find` returns for the socket's owner.
+    pub(crate) fn replace_loopback(&mut self, find: impl FnOnce(SocketOwner) -> Option<IpAddr>) {
+        let Socket { local, owner, .. } = &mut self.event.socket;
+        if local.ip.is_loopback() {
+            local.ip = find(*owner).unwrap_or(local.ip);
+        }
     }
 }
 
@@ -130,7 +138,10 @@ impl LookupJudge {
         // A DNS proxy turns the silence of its server into SERVFAIL.
         let may_be_silent = result == LookupResult::NoAnswer
             || result == LookupResult::ServerFailure && event.socket.remote.port == DNS_PROXY_PORT;
+        // The facts show nothing of a server within the pod.
+        let is_in_pod = event.socket.remote.ip.is_loopback() && event.socket.remote.port != DNS_PROXY_PORT;
         if may_be_silent
+            && !is_in_pod
             && !event.has_denial
             && let Some(finding) = explain_silence(index, event, pod)
         {

@@ -5,13 +5,14 @@ use LookupResult::{NoAddress, NoAnswer, NoSuchName, OtherError, Refused, Resolve
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tracer_engine::record::{FlowRecord, Record, VerdictScope};
-use tracer_engine::socket::{Lookup, LookupEvent, LookupResult, Socket, SocketOwner};
+use tracer_engine::socket::{CgroupOwner, Lookup, LookupEvent, LookupResult, Socket, SocketOwner};
 use tracer_engine::{Engine, EngineConfig, Input};
 use tracer_istio::mesh::facts::{
     AmbientCapture, Delta, Enrolment, Fact, Kind, LabelSelector, NetworkPolicy, NetworkPort, PolicyDirection,
     ServiceKind, Transport,
 };
-use tracer_istio::net::{Cookie, Ktime};
+use tracer_istio::mesh::index::Attribution;
+use tracer_istio::net::{CgroupId, Cookie, Ktime};
 use tracer_istio::verdict::reason_rows;
 
 const DNS: &str = "10.96.0.10:53";
@@ -269,4 +270,23 @@ fn more_lookups_than_can_wait_for_facts_are_judged_at_once() {
         engine.handle(Input::Tick(due), &mut |_| records += 1);
     }
     assert_eq!(records, 1100);
+}
+
+#[test]
+fn a_question_on_the_loopback_interface_has_its_pod_and_blames_no_policy() {
+    let mut cluster = cluster();
+    cluster.facts.push(deny("shop", PolicyDirection::Egress));
+    let ask = |uid, pod: Option<&str>| {
+        let (mut engine, cgroup) = (engine(&cluster), CgroupId(77));
+        let owner = pod.map(|pod| CgroupOwner { at: Ktime(1), cgroup, pod: Some(format!("uid-of-{pod}").into()) });
+        owner.into_iter().for_each(|owner| engine.handle(Input::CgroupOwner(owner), &mut |_| {}));
+        let mut event = event("server", NoAnswer, "127.0.0.1:53");
+        event.socket.local = endpoint("127.0.0.1:4000");
+        event.socket.owner = SocketOwner { uid, cgroup, ..SocketOwner::default() };
+        let record = judge(engine, event, None)?;
+        Some((record.client.ip.to_string(), matches!(record.client.identity, Attribution::Pod(_)), verdict(&record)))
+    };
+    assert_eq!(ask(2000, Some("shop/web-0")), Some(("10.244.1.40".into(), true, "dns-no-answer".into())));
+    assert_eq!(ask(2000, None), Some(("127.0.0.1".into(), false, "dns-no-answer".into())));
+    assert_eq!(ask(1337, Some("shop/web-0")), None, "the sidecar's own look-ups");
 }
