@@ -510,9 +510,9 @@ pub(crate) fn socket_error(path: &Path, error: &io::Error) -> CommandError {
              (`explain`: --kube), or read a recording with --journal FILE or --tape FILE"
         ),
         ErrorKind::NotFound | ErrorKind::ConnectionRefused => anyhow!(
-            "no daemon is running at socket {path} ({error}); start one with `mesh-tracer run --facts FILE`, set its \
-             socket with --socket PATH, or read a journal with `observe --journal FILE`; in a cluster, run this in the \
-             node's mesh-tracer pod"
+            "no daemon is running at socket {path} ({error}); ask the daemons of a cluster with -A (`explain` of a \
+             call: --kube), start one with `mesh-tracer run --facts FILE`, set its socket with --socket PATH, or read a \
+             journal with `observe --journal FILE`"
         ),
         ErrorKind::PermissionDenied => {
             anyhow!("cannot open socket {path}: {error}; only the daemon's user may open it, try sudo")

@@ -85,8 +85,8 @@ pub enum FleetError {
     #[error("cannot list the pods of namespace {namespace}: {why}")]
     List { namespace: String, why: String },
     #[error(
-        "cannot find mesh-tracer: no running pod in namespace {0} has the label {DAEMONS}; install it (kubectl apply \
-         -k manifests/base), or set its namespace with --tracer-namespace"
+        "cannot find mesh-tracer: no running pod in namespace {0} has the label {DAEMONS}; install it (see \
+         `mesh-tracer install --help`), or set its namespace with --tracer-namespace"
     )]
     None(String),
     #[error("cannot exec into pod {pod}: {why}")]

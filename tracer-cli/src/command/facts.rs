@@ -10,7 +10,7 @@ pub use warnings::FactsWarnings;
 use std::path::PathBuf;
 use std::time::Duration;
 use tracer_analyze::MeshFacts;
-use tracer_istio::mesh::facts::Delta;
+use tracer_istio::mesh::facts::{Delta, Kind};
 use tracer_istio::mesh::index::Index;
 use tracer_kube::watch::{
     ApiConnection, ApiTarget, ApiTiming, ClusterFacts, ClusterReadError, ClusterWatch, ConnectError, PodScope,
@@ -73,7 +73,12 @@ impl ClusterSnapshot {
             FactsSource::Files(paths) => Self::from_files(read_files(&paths, options, &istio, &mut warnings)?),
             FactsSource::Cluster(target) => {
                 let MeshFacts { deltas, left_out, .. } = read_cluster(target, istio, &mut warnings).await?;
-                Self::new(deltas, left_out, "choose a pod that exists (kubectl get pods -A)")
+                let hint = if deltas.contains(&Delta::Synced(Kind::Pod)) {
+                    "choose a pod that exists (kubectl get pods -A)"
+                } else {
+                    "you need the right to list pods in all namespaces"
+                };
+                Self::new(deltas, left_out, hint)
             }
         };
         Ok(Self { warnings, ..snapshot })

@@ -203,7 +203,10 @@ fn write_text(status: &Status, out: &mut (impl Write + ?Sized)) -> io::Result<()
             writeln!(out, "note     {note}")?;
         }
         if !commands.is_empty() {
-            writeln!(out, "fix      allow the daemon to read these objects; it needs no restart:")?;
+            writeln!(
+                out,
+                "fix      allow the daemon to read these objects; it tries again within two minutes, without a restart:"
+            )?;
         }
         for command in commands {
             writeln!(out, "           {command}")?;

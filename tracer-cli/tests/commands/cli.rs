@@ -434,7 +434,7 @@ fn explain_requires_one_question_and_facts() {
     assert_error(
         &run(&["explain", "n1-1-1", "--socket", "/no/such.sock"]),
         3,
-        &["/no/such.sock", "no daemon is running"],
+        &["/no/such.sock", "no daemon is running", "with -A"],
     );
 }
 

@@ -194,6 +194,10 @@ async fn answer(
         Request::Calls(ids) => {
             let look_up = |id: &String| match state.hub.find(id, |record| record.verdict.class == Class::Rejected) {
                 Ok(record) => record.flow().and_then(FailedCall::from_flow).map_or(CallLookup::Open, CallLookup::Call),
+                // The ids are those of records, which an earlier daemon may have written to the journal.
+                Err(_) if !state.hub.is_own_id(id) => CallLookup::Unknown(
+                    "the flow is older than its node's daemon; repeat the call, and ask again".to_owned(),
+                ),
                 Err(Refusal { error }) => CallLookup::Unknown(error),
             };
             send(write, Calls { calls: ids.iter().map(look_up).collect() }.to_line().as_bytes()).await

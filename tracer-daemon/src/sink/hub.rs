@@ -188,6 +188,11 @@ impl RecordHub {
         self.lock().sender = None;
     }
 
+    /// Returns whether this daemon has given out `id` since its start, as far as its form shows.
+    pub fn is_own_id(&self, id: &str) -> bool {
+        self.origin.parse_record_id(id).is_some()
+    }
+
     /// Searches the backlogs for the flow with this `id`. Returns the latest record that `is_preferred` selects, and
     /// otherwise the latest of all its records.
     pub fn find(&self, id: &str, is_preferred: impl Fn(&FlowRecord) -> bool) -> Result<Arc<OutputRecord>, Refusal> {

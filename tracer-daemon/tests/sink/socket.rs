@@ -367,6 +367,8 @@ async fn returns_calls_that_a_fix_can_be_requested_for() {
         failed_call.clone().into_call().map(|(call, reason, cause, _)| (call, reason, cause)),
         Some((call, reason, cause))
     );
+    let earlier = ask(Request::Calls(vec!["n1-1-7".to_owned()])).await;
+    assert!(earlier.contains("the flow is older than its node's daemon"), "{earlier}");
     assert_eq!(ask(Request::Fix(vec![failed_call.clone(); 128])).await, r#"{"to fix":128}"#);
     assert_eq!(ask(Request::Locate(vec![tracer_api::NameQuery::default()])).await, r#"{"to locate":1}"#);
     assert_eq!(ask(Request::Survey(tracer_api::SurveyQuery::default())).await, r#"{"to survey":0}"#);

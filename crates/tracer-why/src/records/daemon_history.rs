@@ -81,7 +81,8 @@ pub(super) fn check_window(status: &Status, question: &TimeQuestion, of_all: Opt
         found.push((bears, Gap::new(GapKind::Window, says).with_remedy(remedy)));
     }
     if has_restarted {
-        let times = restarts.iter().map(|own| format!(", between {:.0} and {:.0}", own.since, round_up(own.until)));
+        let between = if of_all.is_some() { "at times between" } else { "between" };
+        let times = restarts.iter().map(|own| format!(", {between} {:.0} and {:.0}", own.since, round_up(own.until)));
         let times = times.collect::<Vec<_>>().concat();
         let says = format!("the daemon restarted at {started:.0}, and nothing was recorded while no daemon ran{times}");
         found.push((true, Gap::new(GapKind::Window, says).with_remedy(later(started))));

@@ -73,6 +73,8 @@ async fn every_answer_names_the_kinds_that_are_forbidden() {
     assert!(!answer.to_string().contains(webhooks), "{answer}");
     assert_eq!(answer["to"]["pod_unknown"], "facts-not-synced", "{answer}");
     assert_eq!(answer["class"], "undetermined", "no verdict without facts: {answer}");
+    let (status, _, errors) = run_explain(&file, "shop/cart", &["--kube"]).await;
+    assert!(status == Some(2) && errors.contains("you need the right to list pods"), "{errors}");
 }
 
 #[tokio::test]
