@@ -478,9 +478,11 @@ fn restarts_only_a_client_that_still_has_its_connection() {
 #[test]
 fn offers_no_patch_after_which_a_policy_denies_an_observed_call() {
     use AuthorizationAction::{Allow, Deny};
-    let fix_observed = |policy: Fact, from: &str, sends: ClientBytes| {
+    let fix_observed = |policies: &[Fact], from: &str, sends: ClientBytes| {
         let mut mesh = Mesh::strict();
-        mesh.upsert(policy);
+        for policy in policies {
+            mesh.upsert(policy.clone());
+        }
         let observed = Call { request: None, ..call(from, "10.0.0.2:7777", sends) };
         let verdict = predict(&mesh.index, &observed, Ktime(2));
         let rejected = RejectedCall::new(&observed, &verdict, Ktime(2)).expect("a rejected call");
@@ -498,14 +500,22 @@ fn offers_no_patch_after_which_a_policy_denies_an_observed_call() {
     ] {
         for sends in [http("10.0.0.2"), ClientBytes::Other] {
             let (changes, remedy) =
-                fix_observed(authorization("app/guard", action.clone(), Some(namespace)), from, sends);
+                fix_observed(&[authorization("app/guard", action.clone(), Some(namespace))], from, sends);
             let names_policy = remedy.contains("would then be denied") && remedy.contains("app/guard");
             assert_eq!((changes == 0, names_policy), (is_denied, is_denied), "{action:?} {namespace} {from}: {remedy}");
         }
     }
-    // The path of an observed request is unknown, so this policy may allow it.
-    let Fact::AuthorizationPolicy(mut policy) = authorization("app/guard", Allow, None) else { unreachable!() };
-    let path = AttributeMatch { attribute: Attribute::Path, values: vec!["/api".into()], not_values: Vec::new() };
-    policy.rules[0].to = vec![vec![path]];
-    assert_eq!(fix_observed(Fact::AuthorizationPolicy(policy), "app/client", http("10.0.0.2")).0, 1);
+    // The path of an observed request is unknown, so these policies may allow it.
+    let on_path = |action| {
+        let Fact::AuthorizationPolicy(mut policy) = authorization("app/paths", action, None) else { unreachable!() };
+        let path = AttributeMatch { attribute: Attribute::Path, values: vec!["/api".into()], not_values: Vec::new() };
+        policy.rules[0].to = vec![vec![path]];
+        Fact::AuthorizationPolicy(policy)
+    };
+    for action in [Allow, Deny] {
+        assert_eq!(fix_observed(&[on_path(action)], "app/client", http("10.0.0.2")).0, 1);
+    }
+    let both = [on_path(Deny), authorization("app/guard", Allow, Some("other"))];
+    let (changes, remedy) = fix_observed(&both, "app/client", http("10.0.0.2"));
+    assert!(changes == 0 && remedy.contains("app/guard") && !remedy.contains("app/paths"), "{remedy}");
 }

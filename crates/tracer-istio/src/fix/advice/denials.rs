@@ -88,16 +88,19 @@ impl<'a> DeniedCall<'a> {
         };
         let forwarded = outcome.routing.forwarded.as_deref();
         let head = forwarded.map(|request| &request.head).or(call.request.as_ref());
-        let http = match (&outcome.sends, head) {
-            (ClientBytes::Http { host, .. }, Some(head)) if is_http => Some(HttpAccess {
+        let http = match &outcome.sends {
+            ClientBytes::Http { host, .. } if is_http && (head.is_some() || call.is_predicted()) => Some(HttpAccess {
                 authority: match (forwarded, host) {
                     (Some(request), _) => request.host.as_deref(),
                     (None, MaybeKnown::Known(host)) => host.as_deref(),
                     (None, MaybeKnown::Unknown) => None,
                 },
-                head: Some(head),
+                head: head.map(AsRef::as_ref),
                 kept_method: None,
-                token: check_tokens(guard.authentications.iter().copied(), head),
+                token: head.map_or_else(
+                    || guard.any_request().token,
+                    |head| check_tokens(guard.authentications.iter().copied(), head),
+                ),
                 release: guard.scope.release(),
             }),
             _ => None,
