@@ -521,10 +521,7 @@ impl Engine {
 
     /// Emits the record of a look-up, or requests the facts for which it waits.
     fn judge_lookup(&mut self, mut lookup: WaitingLookup, now: Ktime, is_last: bool, emit: &mut impl FnMut(Record)) {
-        lookup.replace_loopback(|owner| {
-            let of_cgroup = self.failed_dials.find_addresses(&self.index, owner.cgroup, now);
-            of_cgroup.first().copied().or(self.netns_addresses.get(owner.netns))
-        });
+        lookup.replace_loopback(|cgroup| self.failed_dials.find_addresses(&self.index, cgroup, now).first().copied());
         let (misses, client) = (self.index.count_misses(), lookup.client());
         if let Some(record) = self.lookups.judge(&self.index, lookup, now, is_last) {
             let id = FlowId(self.flows.take_serial());

@@ -4,7 +4,7 @@ use crate::record::{
     EvidenceKind, EvidenceLine, Failure, FlowId, FlowOutcome, FlowRecord, LegKind, Party, Reporter, SeenFrom,
     Simulation, Traffic, VerdictScope,
 };
-use crate::socket::{Lookup, LookupEvent, LookupResult, Socket, SocketOwner};
+use crate::socket::{Lookup, LookupEvent, LookupResult, Socket};
 use rustc_hash::FxHashMap;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
@@ -17,7 +17,7 @@ use tracer_istio::mesh::enrolment;
 use tracer_istio::mesh::facts::{Enrolment, ObjectKey, Pod, Transport};
 use tracer_istio::mesh::index::{AddressOwner, Attribution, Index};
 use tracer_istio::mesh::network_policy::find_cut_lifelines;
-use tracer_istio::net::{DNS_PROXY_PORT, Ktime, Name};
+use tracer_istio::net::{CgroupId, DNS_PROXY_PORT, Ktime, Name};
 use tracer_istio::party::party;
 use tracer_istio::verdict::{Basis, Cause, Causes, Class, Reason, Security, Verdict};
 use tracer_istio::walk::outcome::Component;
@@ -62,11 +62,11 @@ impl WaitingLookup {
         self.event.socket.local.ip
     }
 
-    /// Gives a question on the loopback interface the address of its pod, which `find` returns for the socket's owner.
-    pub(crate) fn replace_loopback(&mut self, find: impl FnOnce(SocketOwner) -> Option<IpAddr>) {
+    /// Gives a question on the loopback interface the address of its pod, which `find` returns for the socket's cgroup.
+    pub(crate) fn replace_loopback(&mut self, find: impl FnOnce(CgroupId) -> Option<IpAddr>) {
         let Socket { local, owner, .. } = &mut self.event.socket;
         if local.ip.is_loopback() {
-            local.ip = find(*owner).unwrap_or(local.ip);
+            local.ip = find(owner.cgroup).unwrap_or(local.ip);
         }
     }
 }
@@ -109,7 +109,8 @@ impl LookupJudge {
         let shortened =
             name.map(|name| LookupEvent { lookup: Lookup { name, ..event.lookup.clone() }, ..event.clone() });
         let record = to_record(index, shortened.as_ref().unwrap_or(event), owner, service, finding);
-        let lacks_facts = index.count_misses() != misses || matches!(owner, AddressOwner::Unknown(_));
+        let lacks_pod = matches!(owner, AddressOwner::Unknown(_)) || lookup.client().is_loopback();
+        let lacks_facts = index.count_misses() != misses || lacks_pod;
         if lacks_facts && !is_last && lookup.pauses < MAX_PAUSES && self.waiting.len() < MAX_WAITING {
             let due = self.waiting.back().map_or(now + PAUSE, |(last, _)| (now + PAUSE).max(*last));
             self.waiting.push_back((due, WaitingLookup { pauses: lookup.pauses + 1, ..lookup }));

@@ -278,12 +278,21 @@ fn a_question_on_the_loopback_interface_has_its_pod_and_blames_no_policy() {
     cluster.facts.push(deny("shop", PolicyDirection::Egress));
     let ask = |uid, pod: Option<&str>| {
         let (mut engine, cgroup) = (engine(&cluster), CgroupId(77));
-        let owner = pod.map(|pod| CgroupOwner { at: Ktime(1), cgroup, pod: Some(format!("uid-of-{pod}").into()) });
-        owner.into_iter().for_each(|owner| engine.handle(Input::CgroupOwner(owner), &mut |_| {}));
         let mut event = event("server", NoAnswer, "127.0.0.1:53");
         event.socket.local = endpoint("127.0.0.1:4000");
         event.socket.owner = SocketOwner { uid, cgroup, ..SocketOwner::default() };
-        let record = judge(engine, event, None)?;
+        let (at, mut found) = (event.at, None);
+        // The cgroup's pod becomes known only after the look-up.
+        let owner = pod.map(|pod| CgroupOwner { at, cgroup, pod: Some(format!("uid-of-{pod}").into()) });
+        let end = Input::Tick(at + Duration::from_mins(1));
+        for input in [Input::Lookup(event)].into_iter().chain(owner.map(Input::CgroupOwner)).chain([end]) {
+            engine.handle(input, &mut |record| {
+                if let Record::Failure(record) = record {
+                    found = Some(record);
+                }
+            });
+        }
+        let record = found?;
         Some((record.client.ip.to_string(), matches!(record.client.identity, Attribution::Pod(_)), verdict(&record)))
     };
     assert_eq!(ask(2000, Some("shop/web-0")), Some(("10.244.1.40".into(), true, "dns-no-answer".into())));
