@@ -11,6 +11,8 @@ mod plaintext;
 mod policies;
 mod routes;
 
+pub(super) use denials::explain_denial;
+
 use super::context::{FixContext, find_source};
 use super::gateway::find_last_leg;
 use super::obstacles::{Obstacle, needs_http};
@@ -214,12 +216,6 @@ fn find_gateway_leg(
     let simulated = (has_gateways && outcomes.is_none()).then(|| walk(index, call, as_of));
     let outcome = choose_outcome(outcomes.or(simulated.as_deref())?, reason)?;
     find_last_leg(index, call, outcome).filter(|_| outcome.reason == reason)
-}
-
-/// Returns a sentence about the policy that denies a call whose request is unknown.
-pub(super) fn explain_denial(context: &FixContext<'_>) -> String {
-    let explanation = denials::describe_denial(context, false).and_then(|texts| texts.explanation);
-    explanation.unwrap_or_else(|| "An AuthorizationPolicy denies this client.".to_owned())
 }
 
 impl CaseTexts {

@@ -518,4 +518,13 @@ fn offers_no_patch_after_which_a_policy_denies_an_observed_call() {
     let both = [on_path(Deny), authorization("app/guard", Allow, Some("other"))];
     let (changes, remedy) = fix_observed(&both, "app/client", http("10.0.0.2"));
     assert!(changes == 0 && remedy.contains("app/guard") && !remedy.contains("app/paths"), "{remedy}");
+    // Without a RequestAuthentication, no request has a principal, so neither a token nor mutual TLS helps.
+    let Fact::AuthorizationPolicy(mut policy) = authorization("app/guard", Allow, Some("legacy")) else {
+        unreachable!()
+    };
+    let any =
+        AttributeMatch { attribute: Attribute::RequestPrincipal, values: vec!["*".into()], not_values: Vec::new() };
+    policy.rules[0].from[0].push(any);
+    let (changes, remedy) = fix_observed(&[Fact::AuthorizationPolicy(policy)], "legacy/plain", http("10.0.0.2"));
+    assert!(changes == 0 && remedy.contains("denied. No rule of AuthorizationPolicy app/guard allows"), "{remedy}");
 }

@@ -56,6 +56,13 @@ pub(super) fn describe_denial(context: &FixContext<'_>, knows_request: bool) -> 
     Some(CaseTexts { explanation: Some(explanation), remedy: Some(remedy), goal, ..CaseTexts::default() })
 }
 
+/// Names the policy that denies every request of a call. It says nothing of what would let the call pass, because the
+/// request is unknown.
+pub(in crate::fix) fn explain_denial(context: &FixContext<'_>) -> String {
+    let texts = DeniedCall::new(context, false).and_then(|own| own.describe_rules(own.decide(own.has_identity)?, None));
+    texts.map_or_else(|| "An AuthorizationPolicy denies this client.".to_owned(), |(explanation, _)| explanation)
+}
+
 impl<'a> DeniedCall<'a> {
     fn new(context: &FixContext<'a>, knows_request: bool) -> Option<Self> {
         let FixContext { index, call, outcome, as_of, .. } = *context;
@@ -97,10 +104,11 @@ impl<'a> DeniedCall<'a> {
                 },
                 head: head.map(AsRef::as_ref),
                 kept_method: None,
-                token: head.map_or_else(
-                    || guard.any_request().token,
-                    |head| check_tokens(guard.authentications.iter().copied(), head),
-                ),
+                token: match head {
+                    Some(head) => check_tokens(guard.authentications.iter().copied(), head),
+                    None if guard.authentications.is_empty() => TokenCheck::None,
+                    None => guard.any_token(),
+                },
                 release: guard.scope.release(),
             }),
             _ => None,
