@@ -89,8 +89,9 @@ async fn describes_each_error_in_a_kubeconfig_and_its_solution() {
 #[tokio::test]
 async fn continues_when_a_token_file_is_rotated() {
     let server = shared_server().await;
-    let user = ServiceAccount::new("mesh-tracer", "rotated");
+    let [user, successor] = ["rotated", "successor"].map(|name| ServiceAccount::new("mesh-tracer", name));
     bind_roles(&user).await;
+    bind_roles(&successor).await;
     let (file, old) = (server.folder().join("rotated.token"), user.token(server).await.unwrap());
     fs::write(&file, &old).unwrap();
     let proxy = FaultProxy::start(server.admin()).await.unwrap();
@@ -98,11 +99,11 @@ async fn continues_when_a_token_file_is_rotated() {
     let mut watcher = TestWatcher::start(cluster_watch(), connect(write_file(server, &kubeconfig)).await);
     watcher.wait_until_synced().await;
 
-    // Deleting an account invalidates its tokens. They stay invalid after the account is created again.
-    let account = account_object(&user);
-    server.admin().delete(&account).await.unwrap();
-    server.admin().apply(&account).await.unwrap();
-    fs::write(&file, user.token(server).await.unwrap()).unwrap();
+    // As in a pod, the file has the new token before the old one ends. Deleting an account invalidates its tokens.
+    let next = file.with_extension("next");
+    fs::write(&next, successor.token(server).await.unwrap()).unwrap();
+    fs::rename(next, &file).unwrap();
+    server.admin().delete(&account_object(&user)).await.unwrap();
     server.wait_until_refused(&old).await.unwrap();
     proxy.close_connections();
     server.admin().apply(&namespace("rotated")).await.unwrap();
