@@ -210,6 +210,25 @@ fn refuses_files_that_are_not_tapes() {
 }
 
 #[test]
+fn gives_up_on_endless_blank_lines_and_other_text() {
+    use std::io::{BufReader, Read, repeat};
+    let padded = [&[b'\n'; 100_000][..], &LINES].concat();
+    assert_eq!(play(&padded).0, RECORDED.1);
+    for start in [&b""[..], b"other text\n"] {
+        let error = TapeReader::open(BufReader::new(start.chain(repeat(b'\n')))).expect_err("no tape");
+        assert!(matches!(error, TapeError::NoTape(_)), "{error}");
+    }
+    let header = LINES.split_inclusive(|byte| *byte == b'\n').next().expect("a header");
+    let mut reader = TapeReader::open(BufReader::new(header.chain(repeat(b'\n')))).expect("a header");
+    let error = reader.next().expect("an item").expect_err("no input");
+    assert!(error.to_string().contains("more than 100000 blank lines"), "{error}");
+    // Each of these frames has a line of one MiB.
+    let frame = zstd::encode_all(repeat(b'a').take(1 << 20).chain(&b"\n"[..]), 1).expect("a frame");
+    let after = |frames| TapeReader::open(&[frame.repeat(frames), LINES.clone()].concat()[..]).is_ok();
+    assert_eq!((after(2), after(257)), (true, false));
+}
+
+#[test]
 fn the_first_line_describes_the_tape() {
     let tape = zstd::decode_all(&*tape(&[])).expect("a whole frame");
     let first = tape.split(|byte| *byte == b'\n').next().expect("a first line");
