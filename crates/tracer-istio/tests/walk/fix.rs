@@ -518,7 +518,7 @@ fn offers_no_patch_after_which_a_policy_denies_an_observed_call() {
     let both = [on_path(Deny), authorization("app/guard", Allow, Some("other"))];
     let (changes, remedy) = fix_observed(&both, "app/client", http("10.0.0.2"));
     assert!(changes == 0 && remedy.contains("app/guard") && !remedy.contains("app/paths"), "{remedy}");
-    // Without a RequestAuthentication, no request has a principal, so neither a token nor mutual TLS helps.
+    // This rule also needs a token, so mutual TLS alone would not help.
     let Fact::AuthorizationPolicy(mut policy) = authorization("app/guard", Allow, Some("legacy")) else {
         unreachable!()
     };
@@ -527,4 +527,7 @@ fn offers_no_patch_after_which_a_policy_denies_an_observed_call() {
     policy.rules[0].from[0].push(any);
     let (changes, remedy) = fix_observed(&[Fact::AuthorizationPolicy(policy)], "legacy/plain", http("10.0.0.2"));
     assert!(changes == 0 && remedy.contains("denied. No rule of AuthorizationPolicy app/guard allows"), "{remedy}");
+    let custom = authorization("app/guard", AuthorizationAction::Custom { provider: "missing".into() }, None);
+    let (changes, remedy) = fix_observed(&[custom], "app/client", http("10.0.0.2"));
+    assert!(changes == 0 && remedy.contains("app/guard") && remedy.contains("a provider"), "{remedy}");
 }

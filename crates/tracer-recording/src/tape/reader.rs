@@ -12,11 +12,8 @@ use tracer_text::{describe_json_error, read_json};
 /// Length in bytes of the longest line that is read. All lines of a tape are shorter, but a file that is not a tape may
 /// have no newline at all.
 const LONGEST: usize = 64 << 20;
-/// The number of lines and of bytes in which a tape is searched if the file does not begin with one.
+/// The number of lines in which a tape is searched if the file does not begin with one.
 const MAX_FOREIGN_LINES: u64 = 100_000;
-const MAX_FOREIGN_BYTES: u64 = 256 << 20;
-/// The number of blank lines in a row. A hundred bytes that were compressed twice can stand for billions of them.
-const MAX_BLANK_LINES: u32 = 100_000;
 
 /// An iterator over the inputs of a tape. After the last input, the method `cut` shows whether the tape is complete.
 #[derive(Debug)]
@@ -52,8 +49,6 @@ struct TapeLines<R> {
     from: BufReader<JoinedParts<JoinedParts<R>>>,
     /// The number of the current line.
     number: u64,
-    /// The length of all text so far.
-    bytes: u64,
     line: Vec<u8>,
 }
 
@@ -70,7 +65,7 @@ impl fmt::Display for TapeCut {
 impl<R: BufRead> TapeReader<R> {
     pub fn open(from: R) -> Result<Self, TapeError> {
         let from = BufReader::new(JoinedParts::new(JoinedParts::new(from)));
-        let mut lines = TapeLines { from, number: 0, bytes: 0, line: Vec::new() };
+        let mut lines = TapeLines { from, number: 0, line: Vec::new() };
         let header = match lines.advance() {
             Ok(true) => TapeHeader::from_line(trim_line(&lines.line)),
             Ok(false) => Err(TapeError::NoTape("it is incomplete; perhaps the daemon failed to start".to_owned())),
@@ -115,9 +110,7 @@ impl<R: BufRead> TapeReader<R> {
             }
             match lines.advance() {
                 // Without this limit, the search would never end in a device such as /dev/urandom.
-                Ok(_) if is_foreign && (lines.number > MAX_FOREIGN_LINES || lines.bytes > MAX_FOREIGN_BYTES) => {
-                    return skipped.map(Err);
-                }
+                Ok(_) if lines.number > MAX_FOREIGN_LINES && is_foreign => return skipped.map(Err),
                 Err(error) => return Some(Err(skipped.unwrap_or(error))),
                 Ok(_) if lines.line.is_empty() => return skipped.map(Err),
                 Ok(_) => {}
@@ -185,11 +178,10 @@ impl<R: BufRead> TapeLines<R> {
     fn advance(&mut self) -> Result<bool, TapeError> {
         self.number += 1;
         let line = self.number;
-        for _ in 0..=MAX_BLANK_LINES {
+        loop {
             self.line.clear();
             let has_end = read_line(&mut self.from, LONGEST, &mut self.line)
                 .map_err(|error| TapeError::Unreadable { line, error })?;
-            self.bytes += self.line.len() as u64;
             if self.line.len() == LONGEST {
                 return Err(TapeError::Damaged { line, why: format!("it has more than {LONGEST} bytes") });
             }
@@ -200,7 +192,6 @@ impl<R: BufRead> TapeLines<R> {
                 return Ok(self.is_whole());
             }
         }
-        Err(TapeError::Damaged { line, why: format!("it follows more than {MAX_BLANK_LINES} blank lines") })
     }
 
     fn is_whole(&self) -> bool {

@@ -59,7 +59,9 @@ pub(super) fn describe_denial(context: &FixContext<'_>, knows_request: bool) -> 
 /// Names the policy that denies every request of a call. It says nothing of what would let the call pass, because the
 /// request is unknown.
 pub(in crate::fix) fn explain_denial(context: &FixContext<'_>) -> String {
-    let texts = DeniedCall::new(context, false).and_then(|own| own.describe_rules(own.decide(own.has_identity)?, None));
+    let texts = DeniedCall::new(context, false).and_then(|call| {
+        call.describe_missing_provider().or_else(|| call.describe_rules(call.decide(call.has_identity)?, None))
+    });
     texts.map_or_else(|| "An AuthorizationPolicy denies this client.".to_owned(), |(explanation, _)| explanation)
 }
 
@@ -106,7 +108,6 @@ impl<'a> DeniedCall<'a> {
                 kept_method: None,
                 token: match head {
                     Some(head) => check_tokens(guard.authentications.iter().copied(), head),
-                    None if guard.authentications.is_empty() => TokenCheck::None,
                     None => guard.any_token(),
                 },
                 release: guard.scope.release(),
