@@ -17,5 +17,6 @@ pub mod fold;
 pub mod journal;
 pub mod inventory;
 pub mod tape;
+mod unpacked;
 pub mod replay;
 pub mod waiting;

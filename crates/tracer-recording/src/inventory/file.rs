@@ -3,12 +3,13 @@
 //! evaluates.
 
 use super::{ConnectionKey, ConnectionStats, Inventory, InventoryClient, LastVerdict, SharedInventory};
-use crate::joined::{JoinedParts, is_broken_end};
+use crate::joined::is_broken_end;
 use crate::lines::{read_line, trim_line};
+use crate::unpacked::unpack_file;
 use jiff::Timestamp;
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufRead, BufReader, BufWriter, Write};
+use std::io::{self, BufRead, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
@@ -224,12 +225,12 @@ fn read_pod(pod: &serde_json::Value) -> Option<Pod> {
 /// Adds the connections of a plain or compressed file to the inventory `to`. After an error, the inventory keeps the
 /// connections that were read so far.
 pub fn read_file(path: &Path, to: &mut Inventory) -> Result<InventoryHeader, InventoryError> {
-    read_part(&mut BufReader::new(JoinedParts::new(File::open(path)?)), &mut 0, to)?.ok_or(InventoryError::Cut(0))
+    read_part(&mut unpack_file(File::open(path)?), &mut 0, to)?.ok_or(InventoryError::Cut(0))
 }
 
 /// Returns each inventory of a file that may join several.
 pub fn read_joined_file(path: &Path) -> Result<Vec<(InventoryHeader, Inventory)>, InventoryError> {
-    let (mut lines, mut number, mut parts) = (BufReader::new(JoinedParts::new(File::open(path)?)), 0, Vec::new());
+    let (mut lines, mut number, mut parts) = (unpack_file(File::open(path)?), 0, Vec::new());
     loop {
         let mut part = Inventory::new(usize::MAX, Timestamp::MAX);
         match read_part(&mut lines, &mut number, &mut part)? {

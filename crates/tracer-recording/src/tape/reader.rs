@@ -2,11 +2,12 @@
 
 use super::line::TapeLine;
 use super::{HeaderVersion, TapeError, TapeHeader, TapeInput};
-use crate::joined::{CUT_MARK, DAMAGE_MARK, JoinedParts, TAPE_START};
+use crate::joined::{CUT_MARK, DAMAGE_MARK, TAPE_START};
 use crate::lines::{read_line, trim_line};
+use crate::unpacked::{UnpackedText, unpack_file};
 use memchr::memmem;
 use std::fmt;
-use std::io::{BufRead, BufReader};
+use std::io::BufRead;
 use tracer_text::{describe_json_error, read_json};
 
 /// Length in bytes of the longest line that is read. All lines of a tape are shorter, but a file that is not a tape may
@@ -43,10 +44,10 @@ enum ReadState {
     Ended,
 }
 
-/// The lines of a file with tapes. A tape is compressed, and a user may have compressed it again.
+/// The lines of a file with tapes.
 #[derive(Debug)]
 struct TapeLines<R> {
-    from: BufReader<JoinedParts<JoinedParts<R>>>,
+    from: UnpackedText<R>,
     /// The number of the current line.
     number: u64,
     line: Vec<u8>,
@@ -64,8 +65,7 @@ impl fmt::Display for TapeCut {
 
 impl<R: BufRead> TapeReader<R> {
     pub fn open(from: R) -> Result<Self, TapeError> {
-        let from = BufReader::new(JoinedParts::new(JoinedParts::new(from)));
-        let mut lines = TapeLines { from, number: 0, line: Vec::new() };
+        let mut lines = TapeLines { from: unpack_file(from), number: 0, line: Vec::new() };
         let header = match lines.advance() {
             Ok(true) => TapeHeader::from_line(trim_line(&lines.line)),
             Ok(false) => Err(TapeError::NoTape("it is incomplete; perhaps the daemon failed to start".to_owned())),

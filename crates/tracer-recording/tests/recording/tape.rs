@@ -210,22 +210,21 @@ fn refuses_files_that_are_not_tapes() {
 }
 
 #[test]
-fn gives_up_on_endless_blank_lines_and_other_text() {
-    use std::io::{BufReader, Read, repeat};
-    let padded = [&[b'\n'; 100_000][..], &LINES].concat();
-    assert_eq!(play(&padded).0, RECORDED.1);
-    for start in [&b""[..], b"other text\n"] {
-        let error = TapeReader::open(BufReader::new(start.chain(repeat(b'\n')))).expect_err("no tape");
-        assert!(matches!(error, TapeError::NoTape(_)), "{error}");
-    }
+fn gives_up_on_a_small_file_that_expands_without_end() {
+    let pack = |bytes: &[u8]| zstd::encode_all(bytes, 1).expect("a frame");
     let header = LINES.split_inclusive(|byte| *byte == b'\n').next().expect("a header");
-    let mut reader = TapeReader::open(BufReader::new(header.chain(repeat(b'\n')))).expect("a header");
-    let error = reader.next().expect("an item").expect_err("no input");
-    assert!(error.to_string().contains("more than 100000 blank lines"), "{error}");
-    // Each of these frames has a line of one MiB.
-    let frame = zstd::encode_all(repeat(b'a').take(1 << 20).chain(&b"\n"[..]), 1).expect("a frame");
-    let after = |frames| TapeReader::open(&[frame.repeat(frames), LINES.clone()].concat()[..]).is_ok();
-    assert_eq!((after(2), after(257)), (true, false));
+    let is_refused = |error: &TapeError| error.to_string().contains("expands to more than 1000 times its size");
+    // The first two stand for 10 GiB, the third for a million empty frames.
+    for filler in [pack(&b"\n".repeat(1 << 20)), pack(&b"x\n".repeat(1 << 19)), pack(b"").repeat(100)] {
+        let file = pack(&[pack(header), filler.repeat(10_000)].concat());
+        let mut reader = TapeReader::open(&file[..]).expect("a header");
+        let first = reader.find_map(Result::err).expect("an error");
+        assert!(is_refused(&first) || reader.open_next().and_then(Result::err).is_some_and(|own| is_refused(&own)));
+    }
+    assert_eq!(play(&pack(&RECORDED.0)).0, RECORDED.1);
+    // The limit grows with the file.
+    let padded = [LINES.clone(), b" ".repeat(8 << 20)].concat();
+    assert!(matches!(play(&padded), (inputs, None, None) if inputs == RECORDED.1));
 }
 
 #[test]
