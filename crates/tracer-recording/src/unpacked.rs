@@ -7,7 +7,7 @@ use std::io::{self, BufReader, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-/// The bytes that both decompressions together may yield for each byte of the file, and for the file as a whole.
+/// The bytes of text that are allowed for each byte of the file, and for the file as a whole.
 const MAX_EXPANSION: i64 = 1000;
 const ALLOWANCE: i64 = 4 << 20;
 
@@ -22,8 +22,9 @@ pub(crate) struct MeteredReader<R> {
 }
 
 pub(crate) fn unpack_file<R: Read>(from: R) -> UnpackedText<R> {
-    let budget = Arc::new(AtomicI64::new(ALLOWANCE));
-    let file = MeteredReader { from, weight: MAX_EXPANSION, budget: Arc::clone(&budget) };
+    // Text that was compressed only once passes both decompressions, and each of them counts it.
+    let budget = Arc::new(AtomicI64::new(2 * ALLOWANCE));
+    let file = MeteredReader { from, weight: 2 * MAX_EXPANSION, budget: Arc::clone(&budget) };
     let once = MeteredReader { from: JoinedParts::new(file), weight: -1, budget: Arc::clone(&budget) };
     BufReader::new(MeteredReader { from: JoinedParts::new(once), weight: -1, budget })
 }

@@ -223,8 +223,10 @@ fn gives_up_on_a_small_file_that_expands_without_end() {
     }
     assert_eq!(play(&pack(&RECORDED.0)).0, RECORDED.1);
     // The limit grows with the file.
-    let padded = [LINES.clone(), b" ".repeat(8 << 20)].concat();
-    assert!(matches!(play(&padded), (inputs, None, None) if inputs == RECORDED.1));
+    let pad = |mebibytes: usize| [header, &b" ".repeat(mebibytes << 20)].concat();
+    for (file, is_past_limit) in [(pack(&pad(4)), false), (pack(&pad(6)), true), (pad(12), false)] {
+        assert_eq!(play(&file).2.is_some_and(|error| is_refused(&error)), is_past_limit, "{} bytes", file.len());
+    }
 }
 
 #[test]
