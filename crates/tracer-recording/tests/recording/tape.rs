@@ -214,8 +214,8 @@ fn gives_up_on_a_small_file_that_expands_without_end() {
     let pack = |bytes: &[u8]| zstd::encode_all(bytes, 1).expect("a frame");
     let header = LINES.split_inclusive(|byte| *byte == b'\n').next().expect("a header");
     let is_refused = |error: &TapeError| error.to_string().contains("expands to more than 1000 times its size");
-    // The first two stand for 10 GiB, the third for a million empty frames.
-    for filler in [pack(&b"\n".repeat(1 << 20)), pack(&b"x\n".repeat(1 << 19)), pack(b"").repeat(100)] {
+    // The first two stand for 10 GiB, the third for three million empty frames.
+    for filler in [pack(&b"\n".repeat(1 << 20)), pack(&b"x\n".repeat(1 << 19)), pack(b"").repeat(300)] {
         let file = pack(&[pack(header), filler.repeat(10_000)].concat());
         let mut reader = TapeReader::open(&file[..]).expect("a header");
         let first = reader.find_map(Result::err).expect("an error");
