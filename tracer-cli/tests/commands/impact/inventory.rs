@@ -16,7 +16,7 @@ use tracer_istio::net::{Endpoint, Name};
 use tracer_istio::verdict::{Class, Reason, Security};
 use tracer_istio::walk::outcome::{ClientBytes, MaybeKnown};
 use tracer_objects::{IstioInstallation, read_facts};
-use tracer_recording::inventory::file::{InventoryError, InventoryLines, read_file, write_file};
+use tracer_recording::inventory::file::{InventoryError, InventoryLines, read_file, read_joined_file, write_file};
 use tracer_recording::inventory::{ConnectionStats, Inventory, LastVerdict, MAX_CONNECTIONS, SharedInventory};
 
 /// A wrapper around the system's allocator that counts the allocated bytes. Each thread has its own count, because
@@ -269,6 +269,29 @@ fn names_what_is_wrong_with_a_file() {
     assert!(matches!(read(), InventoryError::Cut(0)), "{}", read());
     fs::write(&path, b"{\"flow\": 1}\n").expect("the file");
     assert!(read().to_string().starts_with("cannot read line 1 of the inventory: "), "{}", read());
+}
+
+#[test]
+fn gives_up_on_a_file_that_expands_past_the_limit() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = folder.path().join("inventory");
+    let mut inventory = Inventory::new(1000, begin());
+    add(&mut inventory, &workload("shop", "web"), 80, "db.data", begin());
+    save(&path, inventory, "n1");
+    let complete = fs::read(&path).expect("the file");
+    let blank_line = " ".repeat((1 << 19) - 1) + "\n";
+    let mebibyte = zstd::encode_all(blank_line.repeat(2).as_bytes(), 1).expect("a frame");
+    let expected = "cannot read the inventory: it expands to more than 1000 times its size; decompress it first";
+
+    for (mebibytes, expected) in [(3, Ok(1)), (8, Err(expected.to_owned()))] {
+        fs::write(&path, [&mebibyte.repeat(mebibytes)[..], &complete].concat()).expect("the file");
+        let mut single = Inventory::new(1000, begin());
+        let alone = read_file(&path, &mut single).map(|_| single.len());
+        let joined = read_joined_file(&path).map(|parts| parts.iter().map(|(_, part)| part.len()).sum());
+        for connections in [alone, joined] {
+            assert_eq!(connections.map_err(|error| error.to_string()), expected, "{mebibytes} MiB of blank lines");
+        }
+    }
 }
 
 #[test]
