@@ -66,6 +66,7 @@ pub(crate) fn check_calls(mesh: &IstioMesh<'_>) -> Result<Tally> {
         bail!("calls.txt has no calls");
     }
     let (forwarded, calls): (Vec<_>, Vec<_>) = calls.into_iter().partition(|call| call.sends == FORWARDED);
+    replace_finished_pod(mesh)?;
     let addresses = list_addresses(mesh)?;
     let answers = make_calls(mesh, &calls.iter().collect::<Vec<_>>(), &addresses)?;
     let records = read_records(mesh, &answers)?;
@@ -111,6 +112,15 @@ pub(crate) fn check_calls(mesh: &IstioMesh<'_>) -> Result<Tally> {
     tally
         .run_item("a drop names its NetworkPolicy, and the fix admits only that call", || check_network_policies(mesh));
     Ok(tally)
+}
+
+/// Runs the pod `shop/finished` again, now that no other pod is starting. Cilium picks addresses at random, so a pod that
+/// started after the first one ended may have its address. The daemons also forget an ended pod after some minutes.
+fn replace_finished_pod(mesh: &IstioMesh<'_>) -> Result<()> {
+    mesh.kubectl.run(&["delete", "pod/finished", "-n", "shop"])?;
+    mesh.kubectl.run(&["apply", "-f", "workloads.yaml", "--selector=app=finished"])?;
+    let has_ended = "--for=jsonpath={.status.phase}=Succeeded";
+    mesh.kubectl.run(&["wait", "pod/finished", "-n", "shop", has_ended, "--timeout=120s"]).map(drop)
 }
 
 fn print_result(call: &ExpectedCall, mismatches: &[String], tally: &mut Tally) {
