@@ -31,7 +31,8 @@ OURS, UNLIMITED, EMPTY, RELEASED, TCPLIFE = "mesh-tracer", "mesh-tracer, `--pod-
 BPF_STATISTICS = Path("/proc/sys/kernel/bpf_stats_enabled")
 TRACEFS = Path("/sys/kernel/tracing")
 CGROUP_SKB, CGROUP_SOCK_ADDR, TRACING, BATCH = 8, 18, 26, 10
-SAVED_CONNECTIONS = 36_000  # A little more than a container can save up of the default budget.
+BUDGET, SAVED_SECONDS = 2000, 15  # The default of --pod-budget, and how much of it a container can save up.
+MAX_DRAIN_SECONDS = 60
 
 Tracer = Callable[[], contextlib.AbstractContextManager[int]]
 
@@ -139,6 +140,15 @@ class Bench:
         for number in range(self.rounds):
             yield from turns[number % len(turns):] + turns[:number % len(turns)]
 
+    def use_up_budget(self, work: str) -> None:
+        """Makes more connections than the budget allows, which refills meanwhile. Goes on for a second, in which the daemon catches up."""
+        made, start = 0, time.monotonic()
+        while made <= BUDGET * (SAVED_SECONDS + (elapsed := time.monotonic() - start)):
+            if elapsed > MAX_DRAIN_SECONDS:
+                raise LabError(f"this machine is too slow to exceed the budget: {made} connections in {elapsed:.0f} s")
+            made += self.work(work, 0.5).count
+        self.work(work, 1)
+
     def measure_storm(self, work: str) -> bool:
         """Compares the CPU time of a lasting storm beside each tracer with the storms just before and after it."""
         tracers = {
@@ -154,9 +164,8 @@ class Bench:
         bare = [self.work(work, self.seconds / 2)]
         for name, tracer in self.take_turns(tracers):
             with tracer() as pid:
-                made = 0
-                while name == OURS and made < SAVED_CONNECTIONS:
-                    made += self.work(work, 0.5).count
+                if name == OURS:
+                    self.use_up_budget(work)
                 before = read_cpu_ns(pid)
                 beside = self.work(work, self.seconds)
                 own_times[name].append((read_cpu_ns(pid) - before) / beside.count / 1000)
