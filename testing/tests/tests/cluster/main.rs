@@ -5,20 +5,20 @@
 
 #![expect(clippy::unwrap_used, reason = "in a test an unwrap is an assertion with a line number")]
 
+mod commands;
 mod daemonset;
 mod kubectl;
 mod pages;
 mod platforms;
 
+use commands::ReplacementPods;
 use kubectl::{Installation, Kubectl, Pod, daemon_pid, daemon_pids, get, get_lines, loaded_probes};
 use pages::{documented_block, documented_commands};
 use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::fmt::Write;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use tracer_lab::cluster::{Cluster, ClusterOptions, MACHINE_ADDRESS};
 use tracer_lab::log_store::LogStore;
 
@@ -62,14 +62,14 @@ async fn installs_traces_upgrades_and_uninstalls() {
 
     why_and_explain_work_for_flows_of_all_nodes(&kubectl, &installation, &first, &second);
     page_shows_all_nodes(&kubectl);
-    // The documented `mesh-tracer rbac` prints a Role in this namespace.
-    kubectl.run(&["create", "namespace", "istio-system"]);
-    documented_commands_work(&kubectl, &first, &second);
-    kubectl.run(&["delete", "namespace", "istio-system"]);
+    let pods = ReplacementPods { first: &first, second: &second };
+    commands::commands_for_on_call_work(&kubectl, &pods);
     loses_no_events_in_an_upgrade(&kubectl, &first, &second);
     writes_an_event_for_repeated_rejections(&kubectl, &first, &second);
 
     installation.uninstall();
+    assert_uninstalled(&kubectl);
+    commands::commands_without_a_daemonset_work(&kubectl, &pods);
     assert_uninstalled(&kubectl);
     documented_installation_works(&kubectl);
     assert_uninstalled(&kubectl);
@@ -353,107 +353,5 @@ fn loses_no_events_in_an_upgrade(kubectl: &Kubectl<'_>, from: &Pod, to: &Pod) {
         let count = |stage: &str| events[stage].as_u64().unwrap();
         assert!(count("emitted") >= count("decoded") + count("malformed") + count("lost"), "{events}");
         assert_eq!(count("lost"), 0, "{events}");
-    }
-}
-
-/// The real pods that replace the example pods in the documented commands.
-struct ReplacementPods<'a> {
-    first: &'a Pod,
-    second: &'a Pod,
-}
-
-/// The start of the script that runs the documented commands. It hides two folders of this machine from these commands,
-/// by mounting empty file systems over the folders. `/run/mesh-tracer` is hidden because it may contain the socket of
-/// another daemon. `/usr/local/bin` is hidden because a documented command creates a link there.
-const PRELUDE: &str = r#"
-mount --make-rprivate /
-mkdir -p /run/mesh-tracer
-mount -t tmpfs tmpfs /run/mesh-tracer
-mount -t tmpfs tmpfs /usr/local/bin
-step() { echo "== $*" >&2; }
-wait_for() {
-    for _ in $(seq 600); do grep -q "$1" "$2" && return; sleep 0.1; done
-    cat "$2" >&2; exit 1
-}
-"#;
-
-/// Runs the commands of `docs/install.md` and `docs/oncall.md`, with the names of real pods and flows.
-fn documented_commands_work(kubectl: &Kubectl<'_>, first: &Pod, second: &Pod) {
-    let pods = ReplacementPods { first, second };
-    let commands = |page, heading| documented_commands(page, heading).into_iter();
-    let on_a_node = commands("docs/install.md", "Without a DaemonSet");
-    let (daemons, clients): (Vec<_>, Vec<_>) = on_a_node.partition(|line| line.contains("mesh-tracer run "));
-    let on_call =
-        ["Ask about the site", "More detail"].into_iter().flat_map(|heading| commands("docs/oncall.md", heading));
-    let mut script = PRELUDE.to_owned();
-    for daemon in &daemons {
-        // Delete the log of the previous daemon. Otherwise, `wait_for` could find `INFO ready` in the old log.
-        write!(
-            script,
-            "step '{daemon}'\nrm -f log\n{daemon} >out 2>log & P=$!\nwait_for 'INFO ready' log\nkill $P\nwait $P\n"
-        )
-        .unwrap();
-    }
-    // The other commands need a running daemon with a rejected flow.
-    let daemon = &daemons[0];
-    writeln!(script, "rm -f log\n{daemon} >flows 2>log & D=$!\nwait_for 'INFO ready' log").unwrap();
-    script += &pods.rejected_call();
-    writeln!(script, "wait_for '\"pod\":\"{}\"' flows", second.name).unwrap();
-    for command in clients.into_iter().chain(on_call) {
-        script += &pods.script_for(&command);
-    }
-    script += "kill $D\nwait $D\n";
-    let folder = kubectl.folder().join("pages");
-    fs::create_dir_all(&folder).unwrap();
-    let facts = crate_path("../lab/meshes/demo/cluster.yaml");
-    fs::copy(facts, folder.join("cluster.yaml")).unwrap();
-    // The input for the documented `impact` command. The pods in the namespace `demo` are not in a mesh, so this change
-    // breaks nothing.
-    let change = "apiVersion: security.istio.io/v1\nkind: PeerAuthentication\nmetadata: {name: default, namespace: demo}\n\
-                  spec: {mtls: {mode: STRICT}}\n";
-    fs::write(folder.join("change.yaml"), change).unwrap();
-    fs::write(folder.join("script"), &script).unwrap();
-    let mut shell = Command::new("unshare");
-    shell.args(["--mount", "timeout", "300", "sh", "-eu", "script"]);
-    let output = kubectl.add_to_path(&mut shell).current_dir(&folder).output().unwrap();
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{}\n{errors}", output.status);
-}
-
-impl ReplacementPods<'_> {
-    /// Returns a command that calls a port on which nothing listens.
-    fn rejected_call(&self) -> String {
-        let Pod { namespace, name, .. } = self.first;
-        let url = format!("http://{}:9999/", self.second.ip);
-        format!("kubectl exec --namespace={namespace} {name} -- sh -c 'wget -q -O - {url} || true'\n")
-    }
-
-    /// Returns the script for one command of the documentation.
-    fn script_for(&self, line: &str) -> String {
-        let line = line
-            .replace("--from shop/web-0", &format!("--from demo/{}", self.first.name))
-            .replace("10.244.1.7", &self.second.ip)
-            .replace("shop/web-0", &format!("demo/{}", self.second.name))
-            .replace("shop/web", "demo/web");
-        let mut script = format!("step '{}'\n", line.replace('\'', ""));
-        if line.contains("FLOW_ID") {
-            script +=
-                "ID=$(mesh-tracer observe --rejected -o json --last 1 | sed 's/.*\"id\":\"\\([^\"]*\\)\".*/\\1/')\n";
-            script += &line.replace("FLOW_ID", "$ID");
-        } else if line.contains("observe -f") {
-            // `observe -f` shows only new flows, so the script makes calls until a flow appears.
-            writeln!(script, "{line} >out & P=$!").unwrap();
-            let call = self.rejected_call();
-            writeln!(script, "for _ in $(seq 100); do\n{call}[ -s out ] && break\ndone").unwrap();
-            script += "wait_for REJECTED out\nkill -INT $P\nwait $P";
-        } else if line.contains("mesh-tracer page") {
-            write!(script, "{line} >out & P=$!\nwait_for http://127.0.0.1 out\nkill -INT $P\nwait $P").unwrap();
-        } else if line.contains(" check") || line.contains(" status") {
-            // The exit status is 1, because the cluster has no Istio.
-            write!(script, "{{ {line}; }} || [ $? = 1 ]").unwrap();
-        } else {
-            script += &line;
-        }
-        script + "\n"
     }
 }
