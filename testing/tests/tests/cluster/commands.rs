@@ -14,15 +14,13 @@ pub(crate) struct ReplacementPods<'a> {
     pub(crate) second: &'a Pod,
 }
 
-/// The start of the script that runs the documented commands. It hides two folders of this machine from these commands,
-/// by mounting empty file systems over the folders. `/run/mesh-tracer` is hidden because it may contain the socket of
-/// another daemon. `/usr/local/bin` is hidden because a documented command creates a link there.
+/// The start of the script that runs the documented commands. It mounts an empty file system over `/run/mesh-tracer`,
+/// which may contain the socket of another daemon.
 /// After a failure, it stops the background processes. A daemon's probes would make the next run of the test fail.
 const PRELUDE: &str = r#"
 mount --make-rprivate /
 mkdir -p /run/mesh-tracer
 mount -t tmpfs tmpfs /run/mesh-tracer
-mount -t tmpfs tmpfs /usr/local/bin
 trap '[ $? = 0 ] || kill ${D-} ${P-} 2>/dev/null || true' EXIT
 step() { echo "== $*" >&2; }
 wait_for() {
@@ -106,7 +104,9 @@ impl ReplacementPods<'_> {
             writeln!(script, "for _ in $(seq 100); do\n{call}[ -s out ] && break\ndone").unwrap();
             script += "wait_for REJECTED out\nkill -INT $P\nwait $P";
         } else if line.contains("mesh-tracer page") {
-            write!(script, "{line} >out & P=$!\nwait_for http://127.0.0.1 out\nkill -INT $P\nwait $P").unwrap();
+            writeln!(script, "{line} >out & P=$!\nwait_for http://127.0.0.1 out").unwrap();
+            // A background job ignores SIGINT until it catches that signal, which is the second bit of this mask.
+            script += "wait_for '^SigCgt:.*[2367abef]$' /proc/$P/status\nkill -INT $P\nwait $P";
         } else if line.contains(" check") || line.contains(" status") {
             // The exit status is 1, because the cluster has no Istio.
             write!(script, "{{ {line}; }} || [ $? = 1 ]").unwrap();
